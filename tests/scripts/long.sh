@@ -103,6 +103,8 @@ END
         simulations) cat <<END ;;
 cores -- '$bin/fuzz/explorer' --events 5
 cores -- '$bin/fuzz/explorer' 2+qdevice 2+voter 3 --events 5 --patient
+cores -- '$bin/fuzz/explorer' 4+qdevice 3+lms 4+last_man_standing 4+auto_tie_breaker --after 'shutdown 3, shutdown 2' --events 4 --patient
+cores -- '$bin/fuzz/explorer' --walks 2000 --events 40 --seed $SEED
 cores -- '$bin/fuzz/explorer' --events 3 --interrupts
 cores -- '$bin/fuzz/explorer' --events 4 --extended
 cores -- '$bin/fuzz/sim' --from $SEED --histories 10000

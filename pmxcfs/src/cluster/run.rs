@@ -331,7 +331,10 @@ impl<G: Group> Runner<G> {
                 status.lock().handle_message(now(), *from, payload);
                 return false;
             }
-            GroupEvent::Deliver { .. } | GroupEvent::BrokenRing | GroupEvent::Absence => {}
+            GroupEvent::Deliver { .. }
+            | GroupEvent::BrokenRing
+            | GroupEvent::Absence
+            | GroupEvent::Tally(_) => {}
             GroupEvent::Confchg { .. } if is_skipped_ring(event) => {}
             GroupEvent::Confchg {
                 group,
@@ -398,6 +401,7 @@ impl<G: Group> Runner<G> {
             }
             GroupEvent::BrokenRing => committer.handle_broken_ring(now),
             GroupEvent::Absence => committer.handle_absence(),
+            GroupEvent::Tally(tally) => committer.handle_tally(tally),
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);
                 core.sockets = SocketState::Outdated;

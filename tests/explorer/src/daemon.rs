@@ -13,7 +13,7 @@ use pmxcfs::{
             Committer, Datagram, Endpoint, Job, Now, Output, QuorumState, abandoned, unconfirmed,
         },
     },
-    group::{NodeInfo, NodeList},
+    group::{NodeInfo, NodeList, Tally},
     memdb::Tree,
     merge::{Amendment, record::Version},
     wire::MemberId,
@@ -25,6 +25,15 @@ use crate::{disk::Disk, engine::Engine, legacy::Legacy};
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
     Quorum(QuorumState),
+    /// These nodes have left the ring. The change of members follows, and the report of quorum only after a while.
+    NodesDown(Vec<u32>),
+    Tally(Tally),
+    /// The host has stood still.
+    Absence,
+    /// The messaging daemon has ended.
+    Disconnected,
+    /// A new one runs, and knows the process by this ID.
+    Connected(MemberId),
     /// All members, and the new ones.
     Members(Vec<MemberId>, Vec<MemberId>),
     Message(MemberId, Bytes),
@@ -122,6 +131,8 @@ pub(crate) struct Daemon {
     pub(crate) is_stalled: bool,
     /// According to the last change of quorum that it has read.
     pub(crate) is_quorate: bool,
+    ring: Vec<u32>,
+    pub(crate) is_connected: bool,
     pub(crate) had_write_bits: bool,
     /// Whether it has a reason to run, other than its inbox and its timers.
     pub(crate) is_woken: bool,
@@ -219,6 +230,8 @@ impl Daemon {
             shown,
             is_stalled: false,
             is_quorate: false,
+            ring: Vec::new(),
+            is_connected: true,
             had_write_bits: false,
             is_woken: true,
             unsent: Vec::new(),
@@ -252,14 +265,20 @@ impl Daemon {
             let is_join = |it: &Input| matches!(it, Input::Members(_, new) if !new.is_empty());
             rest.insert(rest.iter().position(is_join).unwrap_or(0), regained);
         }
-        self.inbox = first.into_iter().chain(rest).collect();
+        // It never reads an outdated tally.
+        let is_tally = |it: &Input| matches!(it, Input::Tally(_));
+        let tally = rest.iter().rfind(|it| is_tally(it)).cloned();
+        rest.retain(|it| !is_tally(it));
+        self.inbox = first.into_iter().chain(rest).chain(tally).collect();
     }
 
     /// This stalled daemon as it would be once it has read its queue.
     pub(crate) fn caught_up(&self, now: Now) -> Self {
         let mut daemon = self.clone();
         daemon.resume();
-        daemon.read_inbox(now, &mut Turn::default());
+        while !daemon.inbox.is_empty() {
+            daemon.read_inbox(now, &mut Turn::default());
+        }
         daemon
     }
 
@@ -326,11 +345,24 @@ impl Daemon {
     }
 
     fn read_inbox(&mut self, now: Now, turn: &mut Turn) {
-        for input in self.inbox.drain(..) {
+        let mut awaits_report = false;
+        while let Some(input) = self.inbox.pop_front() {
             match &input {
-                Input::Quorum(quorum) => self.is_quorate = quorum.is_quorate,
+                Input::Quorum(_) if awaits_report => return self.inbox.push_front(input),
+                Input::Quorum(it) => {
+                    (self.is_quorate, self.ring) = (it.is_quorate, it.ring.clone())
+                }
+                Input::NodesDown(nodes) => {
+                    // As in the real shell, it is no news if a later report has been read.
+                    if !self.is_quorate || !nodes.iter().any(|it| self.ring.contains(it)) {
+                        continue;
+                    }
+                    awaits_report = true;
+                }
+                Input::Disconnected => self.is_quorate = false,
+                Input::Connected(_) => self.is_connected = true,
                 Input::Message(from, _) => _ = self.heard.insert(*from),
-                Input::Members(..) | Input::Datagram(_) => {}
+                _ => {}
             }
             let is_change = matches!(&input, Input::Message(_, message) if is_change(message));
             let before = is_change.then(|| self.core.tree().clone());
@@ -368,7 +400,7 @@ impl Daemon {
                 Output::Conf(..) | Output::Synchronized => {}
             }
         }
-        if core.wants_join(now) {
+        if self.is_connected && core.wants_join(now) {
             core.handle_join(now, true);
             (self.is_joined, turn.has_acted) = (true, true);
         }

@@ -103,6 +103,11 @@ impl Engine {
         };
         match input {
             Input::Quorum(quorum) => core.handle_quorum(now, quorum),
+            Input::NodesDown(_) => core.handle_broken_ring(now),
+            Input::Tally(tally) => core.handle_tally(tally),
+            Input::Absence => core.handle_absence(),
+            Input::Disconnected => core.handle_disconnected(now),
+            Input::Connected(member) => core.handle_connected(now, member),
             Input::Members(all, new) => core.handle_membership(now, &all, &new),
             Input::Message(from, message) => core.handle_message(now, from, &message),
             Input::Datagram(datagram) => core.handle_datagram(&datagram),

@@ -28,14 +28,41 @@ pub enum Shape {
     /// Four nodes
     #[value(name = "4")]
     Four,
+    /// Four nodes, and a QDevice with one vote
+    #[value(name = "4+qdevice")]
+    FourQDevice,
+    /// Six nodes, and a QDevice with one vote
+    #[value(name = "6+qdevice")]
+    SixQDevice,
+    /// Three nodes, and a QDevice with `lms`, which gives quorum to any one of them
+    #[value(name = "3+lms")]
+    Lms,
+    /// Four nodes with `last_man_standing`
+    #[value(name = "4+last_man_standing")]
+    LastManStanding,
+    /// Four nodes with `auto_tie_breaker`
+    #[value(name = "4+auto_tie_breaker")]
+    TieBreaker,
 }
 
 impl Shape {
+    /// The clusters for elections and merges. The others only add ways in which a minority gets quorum.
+    pub const BASIC: [Self; 7] = [
+        Self::Two,
+        Self::TwoNode,
+        Self::QDevice,
+        Self::Unequal,
+        Self::Voter,
+        Self::Three,
+        Self::Four,
+    ];
+
     pub(crate) fn nodes(self) -> usize {
         match self {
             Self::Two | Self::TwoNode | Self::QDevice | Self::Unequal | Self::Voter => 2,
-            Self::Three => 3,
-            Self::Four => 4,
+            Self::Three | Self::Lms => 3,
+            Self::Four | Self::FourQDevice | Self::LastManStanding | Self::TieBreaker => 4,
+            Self::SixQDevice => 6,
         }
     }
 
@@ -44,9 +71,17 @@ impl Shape {
         self.nodes() + usize::from(self == Self::Voter)
     }
 
-    /// Whether the hosts that are not cut off get one more vote.
-    pub(crate) fn has_third_vote(self) -> bool {
-        matches!(self, Self::QDevice | Self::Voter)
+    pub(crate) fn device_votes(self) -> u32 {
+        match self {
+            Self::QDevice | Self::FourQDevice | Self::SixQDevice => 1,
+            Self::Lms => 2,
+            _ => 0,
+        }
+    }
+
+    /// The votes that the hosts which are not cut off get besides their own.
+    pub(crate) fn outside_votes(self) -> u32 {
+        self.device_votes() + u32::from(self == Self::Voter)
     }
 
     pub(crate) fn votes(self, nodes: impl IntoIterator<Item = usize>) -> u32 {
@@ -91,6 +126,16 @@ pub enum Action {
     Resume,
     /// The daemon that hangs is killed, and a new one starts. Only played on request: `kill` and `start` cover it.
     Watchdog,
+    /// Its daemon is stopped and started. This and the next four need a [patient](crate::Cluster::patient) cluster.
+    Restart,
+    /// Its messaging daemon is stopped and started.
+    RestartCorosync,
+    /// Its daemon is stopped, it is shut down, and it boots.
+    Reboot,
+    /// It stands still, as a suspended host does, and the others give it up.
+    Freeze,
+    /// It runs again. Its messaging daemon may get quorum without having reported the loss.
+    Thaw,
     /// An administrator works on it.
     Work,
     /// It saves its `lrm_status`.
@@ -138,6 +183,10 @@ pub enum Action {
 impl Action {
     pub(crate) fn is_extended(self) -> bool {
         self >= Self::Run
+    }
+
+    pub(crate) fn needs_patience(self) -> bool {
+        (Self::Restart..=Self::Thaw).contains(&self)
     }
 
     pub(crate) fn is_on_request(self) -> bool {

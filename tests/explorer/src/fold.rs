@@ -44,6 +44,8 @@ struct Ledger {
     partners: Vec<u32>,
     /// The IDs of the other nodes in its record, if it has one.
     companions: Option<Vec<u32>>,
+    /// The term of that record, and the messages of its tally.
+    recorded: [u64; 2],
     is_legacy: bool,
 }
 
@@ -72,9 +74,12 @@ impl Ledger {
 
     fn of(disk: &Disk) -> Option<Self> {
         let row = |kind| disk.stored.ledger.get(&(kind, 0)).cloned();
-        // A checksum and the length of the list come first.
-        let record = row(RECORD).filter(|it| it.len() >= 8);
-        let companions = record.map(|it| ids(it.slice(8..)));
+        // A checksum comes first.
+        let mut record = row(RECORD).map(|it| it.slice(4..)).unwrap_or_default();
+        let count = record.try_get_u32_le().ok();
+        let companions = count.map(|it| ids(record.split_to(4 * it as usize)));
+        let [_, recorded_term, _, _, tally] =
+            [(); 5].map(|()| record.try_get_u64_le().unwrap_or(0));
         let (seal, mut row) = (row(SEAL)?, row(LINEAGE)?);
         let [version, committed, proven] =
             [0, 24, seal.len() - 8].map(|at| seal.slice(at..).get_u64_le());
@@ -96,6 +101,7 @@ impl Ledger {
             unproven,
             partners: ids(row),
             companions,
+            recorded: [recorded_term, tally],
             is_legacy: false,
         })
     }
@@ -154,6 +160,7 @@ fn own_state(node: usize, host: &Host, now: Now) -> u64 {
     (
         host.quorum,
         host.is_cut,
+        host.frozen_in.as_ref().map(Vec::len),
         host.has_lock,
         host.seniority,
         runtime.unconfirmed.is_some(),
@@ -197,7 +204,9 @@ impl Cluster {
         let ledgers = Vec::from_iter(self.hosts.iter().map(Ledger::of_host));
         let (common, shared) = common_past(&ledgers);
         let spans = ledgers.iter().flat_map(|it| it.spans.iter().skip(common));
-        let terms = ledgers.iter().flat_map(|it| it.terms);
+        let terms = ledgers
+            .iter()
+            .flat_map(|it| [it.terms[0], it.terms[1], it.recorded[0]]);
         let terms = BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
         let term = |term: u64| (term > 0).then(|| terms.range(1..term).count());
         let hosts = self.hosts.iter().enumerate();
@@ -217,6 +226,8 @@ impl Cluster {
                 let ledger = &ledgers[node];
                 let versions = ledger.versions.map(|it| it.checked_sub(shared));
                 (own[node], versions, ledger.terms.map(term), ledger.state).hash(&mut hasher);
+                let [recorded_term, tally] = ledger.recorded;
+                (term(recorded_term), tally == self.hosts[node].tally).hash(&mut hasher);
                 for &[session, start, its_term] in ledger.spans.iter().skip(common) {
                     (name(session), start - shared, term(its_term)).hash(&mut hasher);
                 }
@@ -246,7 +257,7 @@ impl Cluster {
         };
         let mut orders = orders(self.hosts.len());
         orders.retain(|order| match self.shape {
-            Shape::Unequal => order.is_sorted(),
+            Shape::Unequal | Shape::TieBreaker => order.is_sorted(),
             _ => order.is_sorted_by_key(|node| own[*node]),
         });
         orders.into_iter().map(in_order).min().unwrap_or(0)

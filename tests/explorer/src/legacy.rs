@@ -77,7 +77,7 @@ impl Legacy {
             Input::Quorum(quorum) => dfsm.app_mut().set_quorate(quorum.is_quorate),
             Input::Members(all, new) => dfsm.handle_membership(now, &all, !new.is_empty()),
             Input::Message(from, message) => dfsm.handle_message(now, from, &message),
-            Input::Datagram(_) => {}
+            _ => {}
         }
     }
 

@@ -4,7 +4,8 @@
 //! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
 //! pass lets one event interrupt another at each of its steps.
 //!
-//! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images and C daemons.
+//! [`Cluster::extended`] adds guests that run, edits, HA, lost databases, old images and C daemons. In a
+//! [`Cluster::patient`], nodes wait for the changes that they may have missed, and [`walk()`] draws longer sequences for that.
 //!
 //! [`Load`] runs the same daemons in a large cluster, and [`record_example`] in the examples of merges.
 
@@ -23,6 +24,7 @@ mod oracle;
 mod quorum;
 mod script;
 mod search;
+mod walk;
 
 pub use self::{
     cluster::{Cluster, ConfRule},
@@ -32,4 +34,5 @@ pub use self::{
     oracle::Violation,
     script::random_script,
     search::{Finding, Level, Outcome, Search},
+    walk::walk,
 };

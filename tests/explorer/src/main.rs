@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use clap::{Parser, ValueEnum as _};
 use explorer::{
-    Burst, Cluster, Finding, Level, Load, Search, Sequence, Shape, Violation, random_script,
+    Burst, Cluster, Finding, Level, Load, Search, Sequence, Shape, Violation, random_script, walk,
 };
 
 /// Run small clusters through every sequence of events
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The clusters; all if none is given
+    /// The clusters; by default those up to 4, or all for --walks
     clusters: Vec<Shape>,
     /// Length of the sequences
     #[arg(long, default_value_t = 7)]
@@ -33,10 +33,13 @@ struct Arguments {
     /// Print so many random sequences for each cluster, as scripts for 'bench replay'
     #[arg(long, value_name = "COUNT")]
     scripts: Option<u64>,
+    /// Play so many random sequences on each cluster instead, which is then patient
+    #[arg(long, value_name = "COUNT")]
+    walks: Option<u64>,
     /// Put a cluster of so many nodes under load instead, and count its messages during and after each burst
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u8).range(3..))]
     load: Option<u8>,
-    /// First seed of the scripts, or that of the load
+    /// First seed of the scripts or walks, or that of the load
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// How many sequences to print for each kind of finding, shortest first
@@ -53,8 +56,11 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     if arguments.extended {
         cluster = cluster.extended();
     }
-    if arguments.patient {
+    if arguments.patient || arguments.walks.is_some() {
         cluster = cluster.patient();
+    }
+    if let Some(count) = arguments.walks {
+        return walks(cluster, shape, count, arguments);
     }
     if let Some(events) = &arguments.play {
         cluster.is_loud = true;
@@ -108,6 +114,32 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     Ok(kinds.is_empty())
 }
 
+/// Returns whether all walks keep the guarantees. Stops when it has as many findings as it may show.
+fn walks(
+    mut cluster: Cluster,
+    shape: Shape,
+    count: u64,
+    arguments: &Arguments,
+) -> Result<bool, Violation> {
+    cluster.play_all(&arguments.after)?;
+    let (mut played, mut waits, mut findings) = (0, 0, 0);
+    while played < count && findings < arguments.show.max(1) {
+        match walk(&cluster, arguments.events, arguments.seed + played) {
+            Ok(more) => waits += more,
+            Err(Finding { events, violation }) => {
+                let events = Sequence([&arguments.after.0[..], &events.0].concat());
+                println!("    {shape} --patient --play '{events}'\n        {violation}");
+                findings += 1;
+            }
+        }
+        played += 1;
+    }
+    println!(
+        "{shape}: {played} walks, {waits} events that left a node waiting, {findings} findings"
+    );
+    Ok(findings == 0)
+}
+
 fn load(nodes: usize, seed: u64) {
     let mut load = Load::new(nodes, seed);
     for burst in [None]
@@ -128,7 +160,8 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let shapes = match &arguments.clusters[..] {
-        [] => Shape::value_variants(),
+        [] if arguments.walks.is_some() => Shape::value_variants(),
+        [] => &Shape::BASIC,
         shapes => shapes,
     };
     let mut code = ExitCode::SUCCESS;

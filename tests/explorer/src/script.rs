@@ -78,7 +78,7 @@ fn steps(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
         Action::Run | Action::Halt => Vec::new(),
         Action::Outage => outage(before),
         Action::Alone => {
-            let has_votes = after.shape.has_third_vote() && !after.hosts[event.node].is_cut;
+            let has_votes = after.shape.outside_votes() > 0 && !after.hosts[event.node].is_cut;
             match has_votes || after.shape.is_majority([event.node]) {
                 true => [outage(before), lines(&["boot"])].concat(),
                 false => [outage(before), lines(&["boot", "force"])].concat(),
@@ -111,7 +111,7 @@ fn guests(before: &Cluster, after: &Cluster, event: Event) -> Vec<String> {
 }
 
 /// Plays an event. Returns its lines, or `None` if a script cannot say it: a call that is left waiting or makes its
-/// directories, or a C daemon.
+/// directories, a C daemon, or an event of a patient cluster.
 fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, Violation> {
     let before = cluster.clone();
     let is_blank = has_started_over(&before.hosts[event.node].disk.stored.tree);
@@ -122,6 +122,7 @@ fn lines_of(cluster: &mut Cluster, event: Event) -> Result<Option<Vec<String>>, 
         || is_blank && !calls.is_empty()
         || event.action == Action::CDaemon
         || event.action.is_legacy()
+        || event.action.needs_patience()
     {
         return Ok(None);
     }
@@ -165,7 +166,11 @@ pub fn random_script(
     let mut lines = vec![format!("# seed {seed}")];
     lines.push(match shape {
         Shape::Voter => WITH_VOTER.into(),
-        _ => format!("cluster {shape}"),
+        _ if Shape::BASIC.contains(&shape) => format!("cluster {shape}"),
+        _ => {
+            let (rule, text) = ("a script can say the cluster", format!("not '{shape}'"));
+            return Err(Violation { rule, text });
+        }
     });
     lines.extend(first_changes(shape).iter().map(|op| {
         let path = op.path().escape_ascii();

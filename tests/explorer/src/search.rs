@@ -118,7 +118,8 @@ impl State {
         if !cluster.is_extended() {
             // At rest, it makes no difference to the other nodes how a daemon or a host has ended, and nobody notices a
             // stall.
-            return left > 0 || !matches!(action, Action::Stop | Action::Shutdown | Action::Stall);
+            use Action::{Freeze, Shutdown, Stall, Stop};
+            return left > 0 || !matches!(action, Stop | Shutdown | Stall | Freeze);
         }
         let is_unused = |node: &usize| hosts[*node].image.as_ref().is_some_and(|it| it.is_unused);
         let unused = (0..hosts.len()).filter(is_unused).count();

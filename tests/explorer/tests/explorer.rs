@@ -1,7 +1,7 @@
 //! Sequences that have failed, a shallow search, and large clusters under load.
 
 use clap::ValueEnum as _;
-use explorer::{Burst, Cluster, ConfRule, Load, Search, Sequence, Shape, random_script};
+use explorer::{Burst, Cluster, ConfRule, Load, Search, Sequence, Shape, random_script, walk};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -140,8 +140,8 @@ fn run(search: &Search) -> u64 {
 
 #[test]
 fn short_sequences_keep_the_guarantees() {
-    for shape in Shape::value_variants() {
-        assert!(search(*shape, false, "", 4, false) > 1000);
+    for shape in Shape::BASIC {
+        assert!(search(shape, false, "", 4, false) > 1000);
     }
 }
 
@@ -166,11 +166,92 @@ fn nodes_that_may_have_missed_changes_wait_and_no_others() {
 }
 
 #[test]
+fn larger_clusters_wait_only_if_they_may_have_missed_changes() {
+    use Shape::{FourQDevice, LastManStanding, Lms, SixQDevice, TieBreaker};
+    for (shape, past) in [
+        (FourQDevice, "shutdown 4, shutdown 3"),
+        (SixQDevice, "shutdown 6, shutdown 5, shutdown 4"),
+        (Lms, "shutdown 3, shutdown 2"),
+        (LastManStanding, "shutdown 4, shutdown 3"),
+        (TieBreaker, "shutdown 4, shutdown 3"),
+    ] {
+        assert!(search_patiently(shape, past, 2, false) > 100);
+        let cluster = Cluster::new(shape).unwrap().patient();
+        let walk = |seed| {
+            let finding = |it: explorer::Finding| format!("'{}': {}", it.events, it.violation);
+            walk(&cluster, 30, seed).map_err(finding)
+        };
+        let waits: Result<usize, String> = (1..=25).map(walk).sum();
+        assert!(waits.as_ref().is_ok_and(|it| *it > 0), "{shape}: {waits:?}");
+    }
+}
+
+/// Whether n1 can work after these events.
+fn first_works(shape: Shape, past: &str) -> bool {
+    let mut cluster = Cluster::new(shape).expect("it starts").patient();
+    let verdict = cluster.play_all(&past.parse().expect("valid events"));
+    assert_eq!(verdict, Ok(()), "{shape}: {past}");
+    let work = "work 1".parse().expect("a valid event");
+    cluster.events().any(|event| event == work)
+}
+
+#[test]
+fn node_that_is_back_is_a_witness_unless_it_has_been_in_a_later_majority() {
+    let half = "shutdown 4, shutdown 3, status 1";
+    for shape in [Shape::FourQDevice, Shape::TieBreaker] {
+        assert!(first_works(shape, &format!("{half}, reboot 2")));
+    }
+    let past = "shutdown 6, shutdown 5, shutdown 4, stop 2, reboot 3, start 2";
+    assert!(first_works(Shape::SixQDevice, past));
+    let later = "stop 2, shutdown 1, boot 3, boot 4, start 2, shutdown 2, status 3";
+    let past = format!("{half}, {later}, shutdown 3, shutdown 4, boot 1, boot 2");
+    assert!(!first_works(Shape::FourQDevice, &past));
+}
+
+/// The record of n2 names n1, which has lost power before it could store its own.
+#[test]
+fn node_is_no_witness_of_a_record_that_is_older_than_its_own() {
+    let alone = "shutdown 4, shutdown 3, stop 2, cut 1, boot 3, boot 4, start 2";
+    let rest =
+        "power-loss 1 after 0, power-loss 2, status 3, shutdown 3, shutdown 4, boot 1, boot 2";
+    for steps in 0..40 {
+        let past = format!("{alone}, heal after {steps}, {rest}");
+        assert!(!first_works(Shape::FourQDevice, &past), "{past}");
+    }
+}
+
+#[test]
+fn restart_is_no_break_unless_the_vote_has_been_away() {
+    let alone = "shutdown 3, shutdown 2, status 1";
+    for restart in ["restart 1", "kill 1, start 1, restart 1"] {
+        assert!(first_works(Shape::Lms, &format!("{alone}, {restart}")));
+    }
+    // The ring of n1 stays the same.
+    let others = "boot 2, boot 3, status 2, shutdown 2, shutdown 3";
+    let past = format!("{alone}, stop 1, cut 1, {others}, heal, start 1");
+    assert!(!first_works(Shape::Lms, &past));
+}
+
+#[test]
+fn forced_quorum_is_told_from_that_of_the_last_man_standing() {
+    let (shape, half) = (Shape::LastManStanding, "shutdown 4, shutdown 3");
+    for forced in [
+        "shutdown 2, force 1",
+        "stop 1, shutdown 2, force 1, start 1",
+    ] {
+        assert!(first_works(shape, &format!("{half}, {forced}")));
+    }
+    let past = format!("{half}, stop 1, status 2, stop 2, start 1");
+    assert!(!first_works(shape, &past));
+}
+
+#[test]
 fn outdated_node_cannot_work() {
     for (shape, past) in [
         (Shape::QDevice, "shutdown 2, work 1, shutdown 1, boot 2"),
         (Shape::QDevice, "kill 2, work 1, power-loss 1, start 2"),
         (Shape::QDevice, "cut 2, work 1, shutdown 1, heal"),
+        (Shape::QDevice, "freeze 2, work 1, shutdown 1, thaw 2"),
         (Shape::Three, "stop 2, work 1, stop 1, stop 3, start 2"),
     ] {
         let mut cluster = Cluster::new(shape).unwrap().patient();

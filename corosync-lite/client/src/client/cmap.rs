@@ -60,7 +60,10 @@ impl Map {
     }
 
     /// Sets an unsigned integer of 32 bits.
-    pub(super) fn set_number(&mut self, key: &str, number: u32) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn set_number(&mut self, key: &str, number: u32) -> Result<(), Error> {
         let value = Raw {
             kind: kind::U32,
             bytes: number.to_le_bytes().into(),

@@ -91,8 +91,10 @@ pub enum GroupEvent {
     },
     /// Nodes have left a quorate ring. Corosync tells groups first, and the next [`Self::Quorum`] may take seconds.
     BrokenRing,
-    /// The messaging daemon has stood still for so long that the ring has given it up. The change of members follows.
+    /// The others may have gone on without this node, whatever the last report of quorum says. The change of members follows.
     Absence,
+    /// Reported after connecting, and soon after each change. Only the first comes before the reports that it covers.
+    Tally(Tally),
     /// The configured nodes: reported after connecting, then on each change.
     NodeList(NodeList),
     /// The connection to Corosync is lost. All groups are left; quorum is unknown and must be
@@ -101,6 +103,24 @@ pub enum GroupEvent {
         /// Reason, for the log.
         reason: String,
     },
+}
+
+/// The state of the messaging daemon's vote count. If two are equal, neither the ring nor any vote has changed in between.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tally {
+    /// Tells this process of the messaging daemon from all others.
+    pub daemon: u64,
+    /// The sequence number of the last ring for which quorum was reported.
+    pub ring: u64,
+    /// How many messages about votes it has received.
+    pub messages: u64,
+}
+
+/// Whether an administrator has lowered the `expected` votes below those that are `listed`. If options such as
+/// `last_man_standing` lower them too, `last_set` is the number that the file or a command has last given.
+#[must_use]
+pub fn is_lowered_by_hand(expected: u32, last_set: Option<u32>, listed: u32) -> bool {
+    (expected..listed).contains(&last_set.unwrap_or(expected))
 }
 
 /// The nodes of the cluster, according to Corosync.

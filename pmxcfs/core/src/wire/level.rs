@@ -6,8 +6,9 @@
 //!
 //! A member's level shows in its claim. A legacy daemon makes no claims, and has no level.
 
-/// The only level that this release works with.
-pub(crate) const LEVEL: u8 = 2;
+/// The level of this release. It adds two ways to know that nobody has worked since a record (`dcdb::commit::up_to_date`),
+/// which apply only if no member has level 2.
+pub(crate) const LEVEL: u8 = 3;
 
-/// The first release with that level, and so the oldest one that can share a cluster with this one.
+/// The release with the level before, and so the oldest one that can share a cluster with this one.
 pub const OLDEST_RELEASE: &str = "0.1.7";

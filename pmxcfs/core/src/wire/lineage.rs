@@ -53,8 +53,9 @@
 //! | 2 lists, u64, list | a list of the u32 VMIDs of its running guests; a list of the u32 keys of the paths of its locks; the u64 version of the last release of a lock that it has seen; the last list of the lineage, which a claim leaves out there |
 //! | list | u32 IDs of the nodes in its ring |
 //! | u8 | the [level](super::level) of the protocol; the claim of level 1, which is too old, ends before it |
-//! | u8 | flags: 1 the member is up to date, 2 its disk may have an earlier record, 4 announces the next field |
+//! | u8 | flags: 1 the member is up to date, 2 its disk may have an earlier record, 4 and 16 announce the next two fields; from level 3 on, 8 its ring and votes are as they were at its record |
 //! | with flag 4 | a list of the u32 IDs of the other nodes in its record |
+//! | with flag 16 | 2 u64: identity and term of the last majority at its record |
 //!
 //! A claim grows by 24 bytes with each session that has made changes, up to 12 KiB.
 
@@ -186,14 +187,27 @@ pub(crate) struct Running {
     pub(crate) partners: Vec<u32>,
 }
 
+/// A majority's session. Terms can be compared only within one identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Majority {
+    pub(crate) cluster: u64,
+    pub(crate) term: Term,
+}
+
 /// What a member knows about changes that it may have missed. See `dcdb::commit::up_to_date`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Knowledge {
+    /// Whether it decides by the rules of the level before [`LEVEL`].
+    pub(crate) has_older_level: bool,
     pub(crate) is_up_to_date: bool,
     /// Whether a power cut could bring back a record with fewer nodes.
     pub(crate) has_earlier_record: bool,
     /// The other nodes in its record, if it has one.
     pub(crate) companions: Option<Vec<u32>>,
+    /// The last majority at the time of that record, if that is known.
+    pub(crate) majority: Option<Majority>,
+    /// Whether its ring has stayed the same since the record, and has had quorum all the time.
+    pub(crate) has_kept_ring: bool,
 }
 
 /// What a member says about its tree before a synchronization.
@@ -246,7 +260,7 @@ pub(crate) struct Claim {
 /// Why a claim cannot take part in an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClaimError {
-    /// Its member is older than [`LEVEL`]. `is_serving`: whether its node has write bits, or does not say.
+    /// Its member is more than one level behind. `is_serving`: whether its node has write bits, or does not say.
     TooOld {
         is_serving: bool,
     },
@@ -270,23 +284,47 @@ mod flag {
     pub(super) const HAS_LEVEL: u8 = 32 | 128;
 }
 
+impl Majority {
+    /// `None` is all zeros.
+    pub(crate) fn encode(majority: Option<Self>, out: &mut BytesMut) {
+        out.put_u64_le(majority.map_or(0, |it| it.cluster));
+        out.put_u64_le(Term::number(majority.map(|it| it.term)));
+    }
+
+    pub(crate) fn decode(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        let (cluster, term) = (reader.u64()?, Term::new(reader.u64()?));
+        Ok(term.map(|term| Self { cluster, term }))
+    }
+}
+
 impl Knowledge {
     fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(LEVEL);
+        out.put_u8(LEVEL - u8::from(self.has_older_level));
         out.put_u8(
             u8::from(self.is_up_to_date)
                 | u8::from(self.has_earlier_record) << 1
-                | u8::from(self.companions.is_some()) << 2,
+                | u8::from(self.companions.is_some()) << 2
+                | u8::from(self.has_kept_ring) << 3
+                | u8::from(self.majority.is_some()) << 4,
         );
         self.companions.iter().for_each(|it| encode_nodes(out, it));
+        if self.majority.is_some() {
+            Majority::encode(self.majority, out);
+        }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (_level, flags) = (reader.u8()?, reader.u8()?);
+        let (level, flags) = (reader.u8()?, reader.u8()?);
         Ok(Self {
+            has_older_level: level < LEVEL,
             is_up_to_date: flags & 1 != 0,
             has_earlier_record: flags & 2 != 0,
             companions: (flags & 4 != 0).then(|| decode_nodes(reader)).transpose()?,
+            majority: match flags & 16 {
+                0 => None,
+                _ => Majority::decode(reader)?,
+            },
+            has_kept_ring: flags & 8 != 0,
         })
     }
 }

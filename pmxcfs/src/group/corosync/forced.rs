@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use corosync_client::client::Error;
 use corosync_client::client::cfg::Cfg;
+use corosync_client::client::cmap::Map;
 use corosync_client::client::quorum::Partition;
 use corosync_client::client::votequorum::{Votequorum, resume_device};
 use corosync_client::service::Status;
@@ -21,10 +22,13 @@ use corosync_client::service::votequorum::flags;
 use corosync_os::readiness::{Ready, wait_ready};
 use pmxcfs_client::corosync::RESPONSE_TIMEOUT;
 use pmxcfs_client::{clock, corosync};
-use pmxcfs_core::group::NodeInfo;
+use pmxcfs_core::group::{NodeInfo, is_lowered_by_hand};
 
 /// The daemons agree on expected votes within this time.
 const AGREEMENT: Duration = Duration::from_secs(2);
+
+/// The expected votes that the file or a command has last set. `last_man_standing` does not change it.
+const LAST_SET: &str = "runtime.votequorum.ev_barrier";
 
 /// Expected votes and quorum of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,11 +94,6 @@ impl Votes {
             self.held = Held::default();
             return false;
         };
-        self.is_forced = info.flags & flags::TWO_NODE != 0;
-        // These lower the number by themselves.
-        if info.flags & (flags::LAST_MAN_STANDING | flags::ALLOW_DOWNSCALE) != 0 {
-            return false;
-        }
         let members = &partition.members;
         let count = Count {
             quorate: partition.is_quorate,
@@ -105,7 +104,24 @@ impl Votes {
             .iter()
             .map(|node| node.votes)
             .fold(0, u32::saturating_add);
-        self.is_forced |= info.expected_votes < listed;
+        let has = |flag| info.flags & flag != 0;
+        // These lower the number by themselves.
+        let shrinks = has(flags::LAST_MAN_STANDING | flags::ALLOW_DOWNSCALE);
+        let last_set = shrinks.then(|| last_set().unwrap_or(listed));
+        let is_lowered = is_lowered_by_hand(info.expected_votes, last_set, listed);
+        self.is_forced = is_lowered || has(flags::TWO_NODE);
+        if has(flags::LAST_MAN_STANDING) && info.total_votes >= listed && last_set < Some(listed) {
+            // Otherwise the cluster would pass for forced again once it has shrunk that far by itself.
+            set(service, info.expected_votes).unwrap_or_else(|error| {
+                tracing::warn!(
+                    "cannot end the forced quorum: {error}; run 'pvecm expected {listed}'"
+                );
+            });
+        }
+        if shrinks && partition.is_quorate && !is_lowered {
+            self.held = Held::default();
+            return false;
+        }
         if self
             .held
             .0
@@ -141,6 +157,11 @@ impl Votes {
             }
         }
     }
+}
+
+fn last_set() -> Option<u32> {
+    let number = Map::configuration(RESPONSE_TIMEOUT).and_then(|mut map| map.number(LAST_SET));
+    number.ok()??.try_into().ok()
 }
 
 fn end_suspension(nodes: &[NodeInfo], members: &[u32], listed: u32) {

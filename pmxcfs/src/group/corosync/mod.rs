@@ -1,7 +1,7 @@
 //! [`Group`] over the services of this host's messaging daemon, corosync-lite or Corosync.
 //!
-//! Being connected means a connection to the quorum service, one to the configuration map for the
-//! node list, and one for each joined group. A connection that left its group cannot join again, so
+//! Being connected means a connection to the quorum service, two to the configuration map for the
+//! node list and the tally, and one for each joined group. A connection that left its group cannot join again, so
 //! each join makes a new one.
 //!
 //! Threads: [`CorosyncGroup`] belongs to the cluster thread. Senders run anywhere, see `slots.rs`.
@@ -23,14 +23,18 @@ use corosync_os::readiness::{Ready, wait_ready};
 use pmxcfs_client::clock;
 use pmxcfs_client::corosync::NodeMap;
 use pmxcfs_client::corosync::RESPONSE_TIMEOUT;
-use pmxcfs_core::group::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
+use pmxcfs_core::group::{
+    Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender, Tally,
+};
 
 use self::forced::Votes;
 use self::slots::{Slot, Slots};
+use self::tally::Counters;
 
 mod forced;
 mod pauses;
 mod slots;
+mod tally;
 
 /// Most events of one group that one [`Group::wait`] hands out.
 const BATCH_EVENTS: usize = 256;
@@ -38,7 +42,7 @@ const BATCH_EVENTS: usize = 256;
 /// A batch ends after this many bytes of messages: state transfers send many large ones.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// Delay before retrying to read the node list.
+/// Delay before retrying to read the node list or the tally.
 const STALE_RETRY: Duration = Duration::from_millis(100);
 
 /// Group messaging through the local Corosync.
@@ -63,8 +67,16 @@ struct Link {
     is_quorate: bool,
     /// Whether the last batch of the configuration group was full.
     has_backlog: bool,
-    /// The nodes in the last quorum event.
+    /// The nodes in the last quorum event, and the sequence number of their ring.
     ring: Vec<u32>,
+    ring_seq: u64,
+    counters: Counters,
+    /// Whether the tally has to be reported again.
+    is_tally_due: bool,
+    /// The Unix time up to which all events have been read.
+    drained_at: u64,
+    /// Whether quorum was lost since then.
+    has_lost_quorum: bool,
     /// The members of the configuration group.
     members: Vec<MemberId>,
     /// The return of quorum, and the number of events before it was noticed.
@@ -115,8 +127,10 @@ impl Group for CorosyncGroup {
         if self.link.is_some() {
             return Ok(());
         }
-        let link = Link::open()?;
+        let mut link = Link::open()?;
+        let tally = link.counters.read(link.ring_seq)?;
         self.pending = vec![GroupEvent::NodeList(link.nodes.clone())];
+        self.pending.extend(tally.map(GroupEvent::Tally));
         self.link = Some(link);
         for group in GroupName::ALL {
             self.slots.set(group, Slot::NotMember);
@@ -284,9 +298,12 @@ pub fn missed_reload(version: u64) -> Result<bool, GroupError> {
 
 /// Result of one poll.
 struct Polled {
+    /// The Unix time before it.
+    began_at: u64,
     wake: bool,
     quorum: Ready,
     map: Ready,
+    counters: Ready,
     config: Ready,
     status: Ready,
 }
@@ -297,6 +314,7 @@ impl Link {
         if !quorum.has_provider()? {
             return Err(GroupError::NoQuorumProvider);
         }
+        let ring_seq = quorum.partition()?.map_or(0, |it| it.ring_seq);
         quorum.track(TRACK_CHANGES)?;
         let votes = Votes::open()?;
         let mut map = NodeMap::open()?;
@@ -313,6 +331,11 @@ impl Link {
             is_quorate: false,
             has_backlog: false,
             ring: Vec::new(),
+            ring_seq,
+            counters: Counters::open()?,
+            is_tally_due: false,
+            drained_at: clock::unix_seconds(),
+            has_lost_quorum: false,
             members: Vec::new(),
             regained: None,
             config: None,
@@ -328,12 +351,18 @@ impl Link {
     }
 
     fn poll(&self, timeout: Option<Duration>, wake: BorrowedFd<'_>) -> Polled {
-        let timeout = if self.nodes_stale {
+        let began_at = clock::unix_seconds();
+        let timeout = if self.nodes_stale || self.is_tally_due {
             Some(timeout.map_or(STALE_RETRY, |time| time.min(STALE_RETRY)))
         } else {
             timeout
         };
-        let mut fds = vec![wake, self.quorum.as_fd(), self.map.as_fd()];
+        let mut fds = vec![
+            wake,
+            self.quorum.as_fd(),
+            self.map.as_fd(),
+            self.counters.as_fd(),
+        ];
         let members = [&self.config, &self.status];
         fds.extend(
             members
@@ -345,9 +374,11 @@ impl Link {
         let mut next = || ready.next().unwrap_or(Ready::No);
         // In the order of the descriptors above.
         Polled {
+            began_at,
             wake: next() != Ready::No,
             quorum: next(),
             map: next(),
+            counters: next(),
             config: if self.config.is_some() {
                 next()
             } else {
@@ -362,6 +393,7 @@ impl Link {
     }
 
     fn dispatch(&mut self, ready: &Polled, events: &mut Vec<GroupEvent>) -> Result<(), Lost> {
+        let first = events.len();
         let result = self.dispatch_ready(ready, events);
         if result.is_err() {
             self.dispatch_rest(events);
@@ -369,13 +401,44 @@ impl Link {
         if let Some((noticed, event)) = self.regained.take() {
             events.insert(regained_at(events, noticed), event);
         }
-        result
+        let tally = result?;
+        let is_report = |it: &GroupEvent| {
+            use GroupEvent::{Absence, BrokenRing, Quorum};
+            matches!(it, Quorum { .. } | BrokenRing | Absence)
+        };
+        // The tally must follow all that it covers, and no report that it does not.
+        if events[first..].iter().any(is_report) || tally.is_some() && self.has_backlog {
+            self.is_tally_due = true;
+        } else {
+            events.extend(tally.map(GroupEvent::Tally));
+        }
+        if !self.has_backlog {
+            (self.drained_at, self.has_lost_quorum) = (ready.began_at, false);
+        }
+        Ok(())
+    }
+
+    /// Reads the tally, if it may have changed.
+    fn take_tally(&mut self, ready: &Polled) -> Result<Option<Tally>, Error> {
+        if !std::mem::take(&mut self.is_tally_due) && ready.counters == Ready::No {
+            return Ok(None);
+        }
+        let read = self.counters.read(self.ring_seq);
+        self.is_tally_due = read.as_ref().is_err_and(Error::is_busy);
+        if self.is_tally_due { Ok(None) } else { read }
     }
 
     /// Dispatches quorum first: if this node ends up in a minority while a write is pending, it
-    /// must know that before the message is applied.
-    fn dispatch_ready(&mut self, ready: &Polled, events: &mut Vec<GroupEvent>) -> Result<(), Lost> {
-        if ready.quorum != Ready::No {
+    /// must know that before the message is applied. Returns a tally from before the events.
+    fn dispatch_ready(
+        &mut self,
+        ready: &Polled,
+        events: &mut Vec<GroupEvent>,
+    ) -> Result<Option<Tally>, Lost> {
+        // A loss of quorum is reported even if this fails.
+        let tally = self.take_tally(ready);
+        let has_tally = !matches!(tally, Ok(None));
+        if ready.quorum != Ready::No || has_tally {
             self.dispatch_quorum(events)?;
         }
         if ready.map != Ready::No || self.nodes_stale {
@@ -384,14 +447,20 @@ impl Link {
         if ready.status != Ready::No {
             self.dispatch_group(GroupName::Status, events)?;
         }
-        let is_ready = ready.config != Ready::No || self.regained.is_some();
+        let is_ready = ready.config != Ready::No || self.regained.is_some() || has_tally;
         self.has_backlog = is_ready && self.dispatch_group(GroupName::Config, events)?;
-        let all = [ready.quorum, ready.map, ready.config, ready.status];
+        let all = [
+            ready.quorum,
+            ready.map,
+            ready.counters,
+            ready.config,
+            ready.status,
+        ];
         if all.contains(&Ready::HungUp) {
             // Reading events normally reports this. If it has not, polling again would spin.
             return Err(Lost("connection closed".to_owned()));
         }
-        Ok(())
+        Ok(tally?)
     }
 
     /// Dispatches what the groups received before the connection was lost. If this node was removed,
@@ -433,6 +502,13 @@ impl Link {
         for partition in news {
             let is_regained = partition.is_quorate && !self.is_quorate;
             self.is_quorate = partition.is_quorate;
+            self.has_lost_quorum |= !partition.is_quorate;
+            // The group shows nothing if the other nodes of the old ring had no daemons.
+            let is_new_ring =
+                std::mem::replace(&mut self.ring_seq, partition.ring_seq) != partition.ring_seq;
+            if is_new_ring && self.ring.len() > 1 && self.has_stood_still() {
+                events.push(GroupEvent::Absence);
+            }
             self.ring.clone_from(&partition.members);
             let event = GroupEvent::Quorum {
                 quorate: partition.is_quorate,
@@ -484,14 +560,19 @@ impl Link {
         Ok(())
     }
 
-    /// Whether nodes seem to have failed, while it was this one that the ring had given up.
+    fn has_stood_still(&self) -> bool {
+        // A lost connection is reported by the next wait.
+        pauses::has_stood_still(self.token_timeout, self.drained_at).unwrap_or(false)
+    }
+
+    /// Whether nodes seem to have failed, while it was this one that the ring had given up. A loss of quorum that was read
+    /// ahead of a long queue may belong here, too.
     fn was_absent(&self, event: &cpg::Event) -> bool {
         let cpg::Event::Confchg { left, .. } = event else {
             return false;
         };
-        // A lost connection is reported by the next wait.
         left.iter().any(|it| it.reason == Reason::NodeDown)
-            && pauses::has_stood_still(self.token_timeout).unwrap_or(false)
+            && (self.has_lost_quorum || self.has_stood_still())
     }
 
     /// Dispatches a batch of events of a group. Returns whether it was full.

@@ -4,7 +4,9 @@ mod calls;
 mod examples;
 mod hangs;
 mod hosts;
+mod proofs;
 mod removal;
+mod restarts;
 mod steps;
 mod waits;
 
@@ -20,6 +22,7 @@ pub use self::removal::ConfRule;
 use self::{
     calls::Caller,
     hosts::{Era, Image},
+    proofs::Proofs,
     removal::Removal,
     waits::Seniority,
 };
@@ -37,6 +40,10 @@ pub(crate) struct Host {
     /// `None` while the host is off.
     pub(crate) quorum: Option<Quorum>,
     pub(crate) is_cut: bool,
+    /// Grows with each change of its ring or its votes.
+    pub(crate) tally: u64,
+    /// While it stands still: the hosts with which it was in a ring.
+    pub(crate) frozen_in: Option<Vec<usize>>,
     pub(crate) daemon: Option<Daemon>,
     pub(crate) disk: Disk,
     pub(crate) runtime: Runtime,
@@ -59,6 +66,7 @@ pub struct Cluster {
     /// `None` unless the cluster is extended.
     pub(crate) era: Option<Era>,
     removal: Removal,
+    proofs: Proofs,
     origin: Instant,
     elapsed: Duration,
     /// When the last event has happened.
@@ -93,6 +101,8 @@ impl Cluster {
         let host = Host {
             quorum: None,
             is_cut: false,
+            tally: 0,
+            frozen_in: None,
             daemon: None,
             disk: Disk::new(first_tree(shape)),
             runtime: Runtime::default(),
@@ -109,6 +119,7 @@ impl Cluster {
             caller: None,
             era: None,
             removal: Removal::default(),
+            proofs: Proofs::default(),
             origin: corosync_os::clock::now(),
             elapsed: Duration::ZERO,
             began_at: Duration::ZERO,
@@ -165,6 +176,10 @@ impl Cluster {
         let is_stalled = host.daemon.as_ref().map(|it| it.is_stalled);
         let is_stopped = is_on && is_stalled.is_none();
         match action {
+            _ if host.frozen_in.is_some() && action != Action::Heal => {
+                matches!(action, Action::Thaw | Action::PowerLoss)
+            }
+            _ if action.needs_patience() => self.allows_restart(event),
             Action::Stop | Action::Shutdown if is_stalled == Some(true) => false,
             Action::Stop | Action::Stall => is_stalled == Some(false),
             Action::Kill => is_stalled.is_some(),
@@ -213,9 +228,9 @@ impl Cluster {
 
     /// The next event that brings back a node or a link.
     pub(crate) fn repair(&self) -> Option<Event> {
-        use Action::{Boot, Heal, Resume, Start};
+        use Action::{Boot, Heal, Resume, Start, Thaw};
         let mut events = self.events();
-        events.find(|it| matches!(it.action, Boot | Heal | Resume | Start))
+        events.find(|it| matches!(it.action, Boot | Heal | Resume | Start | Thaw))
     }
 
     pub(crate) fn begin(&mut self, event: Event) -> Verdict {
@@ -226,6 +241,7 @@ impl Cluster {
         self.say(|| format!("== {event}"));
         (self.began_at, self.moved_at) = (self.elapsed, self.elapsed);
         self.overruled.clear();
+        self.proofs.begin(event.action);
         let node = event.node;
         for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
             self.oracle.exposes(&daemon.shown);
@@ -256,6 +272,7 @@ impl Cluster {
             Action::Work | Action::Status => self.begin_calls(node, event.action),
             Action::Conf | Action::Drop | Action::Shrink => self.begin_removal(event)?,
             Action::Local => self.work_locally(node)?,
+            action if action.needs_patience() => self.begin_restart(event)?,
             _ => self.begin_extended(event)?,
         }
         if !matches!(event.action, Action::CDaemon | Action::Ha) {
@@ -283,7 +300,7 @@ impl Cluster {
         host.disk.lose_power();
         (host.runtime, host.has_lock) = (Runtime::default(), false);
         self.set_guests(node, BTreeSet::new());
-        self.rewire(|hosts| hosts[node].quorum = None);
+        self.rewire(|hosts| (hosts[node].quorum, hosts[node].frozen_in) = (None, None));
     }
 
     fn next_member(&mut self, node: usize) -> MemberId {

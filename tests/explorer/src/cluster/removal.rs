@@ -59,6 +59,10 @@ impl Cluster {
         self
     }
 
+    pub(super) fn may_remove_nodes(&self) -> bool {
+        self.removal.is_possible
+    }
+
     /// The node that saves the file of an event.
     fn saver(&self, Event { action, node, .. }: Event) -> Option<usize> {
         let may_save = |it: &usize| (*it == node) != (action == Action::Drop);
@@ -72,7 +76,10 @@ impl Cluster {
         } = &self.removal;
         let is_due = match event.action {
             // The model's third node always votes, so it could not stay with the new file.
-            Action::Conf => !is_possible && !self.is_extended() && self.shape != Shape::Voter,
+            Action::Conf if self.shape == Shape::Voter => false,
+            Action::Conf => {
+                !is_possible && !self.is_extended() && Shape::BASIC.contains(&self.shape)
+            }
             // Of two nodes, `shrink` does the same.
             Action::Drop if self.hosts.len() == 2 => false,
             _ => *is_possible && save.is_none(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pmxcfs::{
     dcdb::commit::{Committer, QuorumState},
     dfsm::Mode,
+    group::Tally,
     memdb::Tree,
     timing::BARRIER_WAIT,
     wire::MemberId,
@@ -14,7 +15,7 @@ use super::{Cluster, Host};
 use crate::{
     daemon::{Daemon, Input, Turn, is_change, node_id, node_of},
     oracle::{Verdict, Violation, violation},
-    quorum::Quorum,
+    quorum::{Quorum, Ring},
 };
 
 /// A cluster rests when nothing has moved for so long. All disks count as synced by then. For HA's status and the
@@ -31,19 +32,19 @@ const UNREST: Duration = Duration::from_secs(180);
 const TIMER_SLACK: Duration = Duration::from_millis(200);
 
 impl Cluster {
-    /// The hosts that a node reaches; none if it is off.
+    /// The hosts that a node reaches; none if it is off or stands still.
     pub(crate) fn ring(&self, node: usize) -> Vec<usize> {
         let reaches = |other: &usize| {
             let hosts = [&self.hosts[node], &self.hosts[*other]];
-            let is_linked = |it: &&Host| it.quorum.is_some() && (*other == node || !it.is_cut);
-            hosts.iter().all(is_linked)
+            let runs = |it: &Host| it.quorum.is_some() && it.frozen_in.is_none();
+            (hosts.iter()).all(|it| runs(it) && (*other == node || !it.is_cut))
         };
         (0..self.hosts.len()).filter(reaches).collect()
     }
 
     fn votes_present(&self, node: usize) -> u32 {
-        let has_third = self.shape.has_third_vote() && !self.hosts[node].is_cut;
-        self.shape.votes(self.ring(node)) + u32::from(has_third)
+        let outside = self.shape.outside_votes() * u32::from(!self.hosts[node].is_cut);
+        self.shape.votes(self.ring(node)) + outside
     }
 
     /// Changes power or cables, and forms the rings that result.
@@ -54,20 +55,47 @@ impl Cluster {
         change(&mut self.hosts);
         let known = Vec::from_iter(self.hosts.iter().map(|host| host.quorum));
         for node in nodes {
-            let (ring, present) = view(self, node);
-            if !ring.is_empty() && (&ring, present) != (&before[node].0, before[node].1) {
-                let hosts = Vec::from_iter(ring.iter().filter_map(|it| known[*it]));
-                self.hosts[node].quorum = Some(Quorum::of_ring(self.shape, &hosts, present));
-                self.tell_quorum(node);
+            let (ring, votes) = view(self, node);
+            if ring.is_empty() || (&ring, votes) == (&before[node].0, before[node].1) {
+                continue;
             }
+            let lost = before[node].0.iter().filter(|it| !ring.contains(it));
+            let lost = Vec::from_iter(lost.copied().map(node_id));
+            let formed = Ring {
+                hosts: &Vec::from_iter(ring.iter().filter_map(|it| known[*it])),
+                votes,
+                has_lost_nodes: !lost.is_empty(),
+                has_lowest_node: ring.contains(&0),
+            };
+            let host = &mut self.hosts[node];
+            host.quorum = known[node].map(|it| it.in_ring(self.shape, formed));
+            host.tally += 1;
+            if self.is_patient {
+                self.tell_group_first(node, &lost);
+            }
+            self.tell_quorum(node);
         }
         self.regroup();
+    }
+
+    /// Corosync tells a group of the members that it has lost before it has counted the votes of the new ring.
+    pub(super) fn tell_group_first(&mut self, node: usize, lost: &[u32]) {
+        let Some(daemon) = &mut self.hosts[node].daemon else {
+            return;
+        };
+        let listed = daemon.listed.iter();
+        let (down, rest): (Vec<MemberId>, Vec<_>) = listed.partition(|it| lost.contains(&it.node));
+        if !down.is_empty() {
+            daemon.receive(Input::NodesDown(down.iter().map(|it| it.node).collect()));
+            daemon.list(&rest);
+        }
     }
 
     pub(super) fn force(&mut self, node: usize) {
         self.oracle.divides();
         for node in self.ring(node) {
-            self.hosts[node].quorum = Some(Quorum::forced(self.votes_present(node)));
+            self.hosts[node].quorum = Some(Quorum::forced(self.shape, self.votes_present(node)));
+            self.hosts[node].tally += 1;
             self.tell_quorum(node);
         }
     }
@@ -86,8 +114,13 @@ impl Cluster {
             host.seniority.is_unbroken &= quorum.is_quorate;
             daemon.receive(Input::Quorum(QuorumState {
                 is_quorate: quorum.is_quorate,
-                is_forced: quorum.is_forced(self.shape),
+                is_forced: quorum.looks_forced(self.shape),
                 ring,
+            }));
+            daemon.receive(Input::Tally(Tally {
+                daemon: 0,
+                ring: 0,
+                messages: host.tally,
             }));
         }
     }
@@ -104,7 +137,8 @@ impl Cluster {
                 .filter(|it| it.is_joined)
                 .map(|it| it.member)
                 .collect();
-            if let Some(daemon) = &mut self.hosts[node].daemon {
+            let host = &mut self.hosts[node];
+            if let (Some(daemon), None) = (&mut host.daemon, &host.frozen_in) {
                 daemon.list(&all);
             }
         }
@@ -174,7 +208,7 @@ impl Cluster {
         if self.is_extended() {
             self.note_serving();
         }
-        Ok(())
+        self.judge_minorities()
     }
 
     /// Whether a node has write bits, but its readers wait.

@@ -48,6 +48,21 @@ impl Cluster {
         }
     }
 
+    /// Judges the nodes of a patient cluster at rest, in both directions. One that never lost its write bits has had no
+    /// beginning, but may have missed changes as well.
+    pub(super) fn judge_minorities(&mut self) -> Verdict {
+        if self.is_patient && self.is_judged {
+            for node in 0..self.hosts.len() {
+                if let Some(tree) = self.served(node).cloned() {
+                    self.judge_beginning(node, &tree)?;
+                }
+            }
+            self.judge_proofs()?;
+        }
+        self.note_proofs();
+        Ok(())
+    }
+
     /// Judges the tree with which a node gets its write bits.
     pub(super) fn judge_beginning(&mut self, node: usize, tree: &Tree) -> Verdict {
         if !self.is_judged {
@@ -74,6 +89,10 @@ impl Cluster {
         let has_read_all = host.daemon.as_ref().is_some_and(|it| it.inbox.is_empty());
         if self.is_judged && has_read_all && host.seniority.is_unbroken {
             violation("a survivor continues", node, "waits")?;
+        }
+        let is_forced = host.quorum.is_some_and(|it| it.is_forced_here(self.shape));
+        if self.is_judged && has_read_all && is_forced {
+            violation("forced quorum ends a wait", node, "waits")?;
         }
         if self.is_judged && host.seniority.has_worked_last {
             violation("the node that has worked last begins again", node, "waits")?;

@@ -1,6 +1,7 @@
 //! A node that may have missed changes accepts no new ones, and one that has worked last loses nothing by that.
 
-mod pair;
+mod larger;
+mod voters;
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,7 @@ use tests::lab::pve2::Service;
 use tests::threads::in_background;
 use tests::{files, or_skip};
 
-use self::pair::{Pair, SERVER};
+use self::voters::{SERVER, Voters};
 use crate::support::{NODES, json, settle, sh, stop, three_nodes, write};
 use crate::upgrade::keeps_write_bits;
 
@@ -80,13 +81,13 @@ fn assert_waits(cluster: &Cluster, id: usize, names: &[&str]) {
     assert_eq!(files::errno(take_lock(cluster, id)), Errno::EACCES);
     let message = format!("is read-only until it meets {};", names.join(", "));
     await_log(SYNC_DEADLINE, cluster.pmxcfs(id).unwrap(), &message);
-    for part in [&message, COMMAND] {
+    for part in [&message, COMMAND, "\nQuorate:          No\n"] {
         assert_says(cluster, id, "pvecm status", 2, part);
     }
 }
 
 /// n1 works without n2 and goes off, and n2 gets the vote. `leave` takes n2 away, and `come` brings it back.
-fn outdate_n2(pair: &mut Pair, leave: fn(&mut Pair), come: fn(&mut Pair)) {
+fn outdate_n2(pair: &mut Voters, leave: fn(&mut Voters), come: fn(&mut Voters)) {
     write(&pair.cluster, 1, "priv/lock/.keep", "");
     write(&pair.cluster, 1, "user.cfg", "old");
     leave(pair);
@@ -98,9 +99,9 @@ fn outdate_n2(pair: &mut Pair, leave: fn(&mut Pair), come: fn(&mut Pair)) {
     pair.await_vote(2);
 }
 
-fn assert_n2_catches_up(pair: &mut Pair) {
+fn assert_n2_catches_up(pair: &mut Voters) {
     pair.boot(1);
-    pair.await_both();
+    pair.await_all();
     assert_eq!(fs::read(pair.cluster.path(2, "user.cfg")).unwrap(), b"new");
 }
 
@@ -110,12 +111,12 @@ macro_rules! on_both {
         mod $test {
             #[test]
             fn on_corosync() {
-                super::$test(tests::or_skip!(super::Pair::start("corosync")));
+                super::$test(tests::or_skip!(super::Voters::start("corosync")));
             }
 
             #[test]
             fn on_corosync_lite() {
-                super::$test(tests::or_skip!(super::Pair::start("corosync-lite")));
+                super::$test(tests::or_skip!(super::Voters::start("corosync-lite")));
             }
         }
     )+};
@@ -130,14 +131,14 @@ on_both!(
     no_single_failure_costs_write_bits
 );
 
-fn node_that_was_shut_down_waits_until_the_other_returns(mut pair: Pair) {
+fn node_that_was_shut_down_waits_until_the_other_returns(mut pair: Voters) {
     outdate_n2(&mut pair, |it| it.shut_down(2), |it| it.boot(2));
     assert_waits(&pair.cluster, 2, &["n1"]);
     assert_says(&pair.cluster, 2, "pvecm expected 1", 2, COMMAND);
     assert_n2_catches_up(&mut pair);
 }
 
-fn node_that_has_crashed_waits_until_the_admin_decides(mut pair: Pair) {
+fn node_that_has_crashed_waits_until_the_admin_decides(mut pair: Voters) {
     outdate_n2(&mut pair, |it| it.crash(2), |it| it.boot(2));
     assert_waits(&pair.cluster, 2, &["n1"]);
     let unprivileged = "setpriv --reuid nobody --regid www-data --clear-groups";
@@ -154,7 +155,7 @@ fn node_that_has_crashed_waits_until_the_admin_decides(mut pair: Pair) {
     restart_as(cluster, 2, &binary().unwrap());
     pair.await_alone(2);
     pair.boot(1);
-    pair.await_both();
+    pair.await_all();
     await_ok(SYNC_DEADLINE, "the changes of both", || {
         let read = |id, path| fs::read(pair.cluster.path(id, path));
         ensure!(read(1, "own")? == b"n2" && read(2, "user.cfg")? == b"new");
@@ -162,8 +163,8 @@ fn node_that_has_crashed_waits_until_the_admin_decides(mut pair: Pair) {
     });
 }
 
-fn node_that_has_lost_its_cable_waits(mut pair: Pair) {
-    let cut = |it: &mut Pair| {
+fn node_that_has_lost_its_cable_waits(mut pair: Voters) {
+    let cut = |it: &mut Voters| {
         it.cluster.lab.isolate(2).unwrap();
         it.cluster.await_writable(2, false).unwrap();
     };
@@ -175,21 +176,21 @@ fn node_that_has_lost_its_cable_waits(mut pair: Pair) {
 }
 
 /// Its messaging daemon can get the vote without having reported a loss of quorum.
-fn node_that_was_frozen_waits(mut pair: Pair) {
-    let thaw = |it: &mut Pair| {
+fn node_that_was_frozen_waits(mut pair: Voters) {
+    let thaw = |it: &mut Voters| {
         it.programs(2).iter().for_each(|it| it.thaw().unwrap());
         // It has its write bits until it has noticed that it is alone, but grants nothing.
         take_lock(&it.cluster, 2).unwrap_err();
         it.cluster.await_writable(2, false).unwrap();
     };
-    let freeze = |it: &mut Pair| it.programs(2).iter().for_each(|it| it.freeze().unwrap());
+    let freeze = |it: &mut Voters| it.programs(2).iter().for_each(|it| it.freeze().unwrap());
     outdate_n2(&mut pair, freeze, thaw);
     assert_waits(&pair.cluster, 2, &["n1"]);
     assert_n2_catches_up(&mut pair);
 }
 
 /// It makes no change in between, which could stand in for its record.
-fn survivor_begins_again_after_any_break(mut pair: Pair) {
+fn survivor_begins_again_after_any_break(mut pair: Voters) {
     pair.crash(2);
     pair.await_alone(1);
     restart_as(&mut pair.cluster, 1, &binary().unwrap());
@@ -205,7 +206,7 @@ fn survivor_begins_again_after_any_break(mut pair: Pair) {
     pair.boot(1);
     pair.await_alone(1);
 
-    for end in [Pair::shut_down, Pair::crash] {
+    for end in [Voters::shut_down, Voters::crash] {
         end(&mut pair, 1);
         pair.boot(1);
         pair.await_alone(1);
@@ -214,7 +215,7 @@ fn survivor_begins_again_after_any_break(mut pair: Pair) {
 }
 
 /// Checks that these nodes keep their write bits during `fault`, and make a change afterwards.
-fn keep_writing(pair: &mut Pair, ids: &[usize], fault: impl FnOnce(&mut Pair)) {
+fn keep_writing(pair: &mut Voters, ids: &[usize], fault: impl FnOnce(&mut Voters)) {
     let links = Vec::from_iter(ids.iter().map(|id| pair.cluster.path(*id, "local")));
     let watch = |link: &std::path::PathBuf, end: &_| keeps_write_bits(link, end);
     let ((), watched) = in_background(&links, watch, || {
@@ -228,8 +229,8 @@ fn keep_writing(pair: &mut Pair, ids: &[usize], fault: impl FnOnce(&mut Pair)) {
     }
 }
 
-fn no_single_failure_costs_write_bits(mut pair: Pair) {
-    let await_no_vote = |it: &Pair, id| {
+fn no_single_failure_costs_write_bits(mut pair: Voters) {
+    let await_no_vote = |it: &Voters, id| {
         await_view(SYNC_DEADLINE, it.cluster.lab.host(id), |view| {
             view.total == 2
         });
@@ -239,11 +240,11 @@ fn no_single_failure_costs_write_bits(mut pair: Pair) {
         it.cluster.lab.set_cable(2, 0, false).unwrap();
         await_no_vote(it, 2);
         it.cluster.lab.set_cable(2, 0, true).unwrap();
-        it.await_both();
+        it.await_all();
         it.cluster.lab.isolate(SERVER).unwrap();
         [1, 2].into_iter().for_each(|id| await_no_vote(it, id));
         it.cluster.lab.heal().unwrap();
-        it.await_both();
+        it.await_all();
     });
     for (lost, other) in [(1, 2), (2, 1)] {
         keep_writing(&mut pair, &[other], |it| {
@@ -251,7 +252,7 @@ fn no_single_failure_costs_write_bits(mut pair: Pair) {
             it.await_alone(other);
             write(&it.cluster, other, "f", "alone");
             it.boot(lost);
-            it.await_both();
+            it.await_all();
         });
     }
 }
@@ -259,13 +260,18 @@ fn no_single_failure_costs_write_bits(mut pair: Pair) {
 #[test]
 fn survivor_is_upgraded_from_the_last_release() {
     let release = or_skip!(needed_release());
-    let mut pair = or_skip!(Pair::start_with("corosync-lite", &release));
+    let mut pair = or_skip!(Voters::start_with("corosync-lite", &release));
     pair.crash(2);
     pair.await_alone(1);
     restart_as(&mut pair.cluster, 1, &binary().unwrap());
     pair.await_alone(1);
+    // The record is still of use after a downgrade, and after the next upgrade.
+    for program in [&release, &binary().unwrap()] {
+        restart_as(&mut pair.cluster, 1, program);
+        pair.await_alone(1);
+    }
     pair.boot(2);
-    pair.await_both();
+    pair.await_all();
 }
 
 /// The line with which the package prepares its restart.
@@ -280,7 +286,7 @@ fn hand_over(cluster: &Cluster, id: usize) {
 #[test]
 fn survivor_is_switched_from_a_legacy_daemon_and_the_other_node_gains_nothing() {
     let legacy = or_skip!(needed_peer());
-    let mut pair = or_skip!(Pair::start_with("corosync", &legacy));
+    let mut pair = or_skip!(Voters::start_with("corosync", &legacy));
     write(&pair.cluster, 1, "priv/lock/.keep", "");
     pair.cluster.lab.isolate(2).unwrap();
     pair.await_alone(1);
@@ -300,7 +306,7 @@ fn survivor_is_switched_from_a_legacy_daemon_and_the_other_node_gains_nothing() 
 
 #[test]
 fn restored_backup_of_the_survivor_waits() {
-    let mut pair = or_skip!(Pair::start("corosync-lite"));
+    let mut pair = or_skip!(Voters::start("corosync-lite"));
     write(&pair.cluster, 1, "priv/lock/.keep", "");
     pair.crash(2);
     pair.await_alone(1);
@@ -314,7 +320,7 @@ fn restored_backup_of_the_survivor_waits() {
 
 #[test]
 fn cluster_that_prefers_availability_does_not_wait() {
-    let mut pair = or_skip!(Pair::start("corosync-lite"));
+    let mut pair = or_skip!(Voters::start("corosync-lite"));
     write(&pair.cluster, 1, "priv/prefer-availability", "");
     outdate_n2(&mut pair, |it| it.shut_down(2), |it| it.boot(2));
     pair.await_alone(2);

@@ -19,7 +19,7 @@ use crate::{
 impl Committer {
     /// Gives the state machine an input, and follows what that leads to.
     pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
-        let knowledge = self.up_to_date.knowledge(&self.disk);
+        let knowledge = self.up_to_date.knowledge(&self.member, &self.disk);
         self.member.dfsm.app_mut().set_knowledge(knowledge);
         self.member.dfsm.app_mut().set_time(now.unix);
         input(&mut self.member.dfsm);

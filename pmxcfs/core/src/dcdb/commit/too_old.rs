@@ -1,4 +1,4 @@
-//! What this member does when it meets one that is older than its [level](crate::wire::level) of the protocol.
+//! What this member does when it meets one that is more than one [level](crate::wire::level) of the protocol behind.
 //!
 //! The two would elect by different rules, so this member sits that synchronization out: it sends no state, and promises
 //! nothing. To the others, it looks like a member that has paused after its claim. Then one side has to leave:

@@ -6,12 +6,18 @@
 //! | a minority goes on if | because |
 //! |---|---|
 //! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since, nor [stood still](super::Committer::handle_absence) | no other partition has had quorum |
-//! | it has all nodes of a *record*, they all hold that record, and the other copies are no majority | the others could not begin without one of them, whose record would show that |
+//! | it has all nodes of a *record*, they all hold that record, and the copies that may have worked since are no majority | the others could not begin without one of them, whose record would show that |
 //! | no copy is absent | there is nobody to wait for |
 //! | quorum is forced, [`PREFER_AVAILABILITY`] exists, or the admin [says so](super::Committer::stop_waiting) | the admin has decided |
 //! | a legacy daemon is a member | it keeps no records, so it would go on anyway, and all must decide alike |
 //!
-//! A record names the members of the last session that could go on. It is stored in the ledger.
+//! A record names the members of the last session that could go on. It is stored in the ledger. Any other copy may have
+//! worked since, with two exceptions. Both need [level 3](crate::wire::level) on all members.
+//!
+//! | a copy has not worked if | because |
+//! |---|---|
+//! | it is a member, and its own record has no higher term | it stores that together with its promise, and every later majority has a higher one |
+//! | it is outside the ring, and the [`Tally`] is that of the record | this ring has had quorum all the time. The same ring alone would not show that, since a QDevice's vote can go and return |
 //!
 //! Invariants:
 //! - a minority writes its record only once quorum is reported for its ring. A node that has lost its cable sees itself
@@ -24,12 +30,16 @@ use super::{
 };
 use crate::{
     dcdb::{
-        lineage::election::Evidence,
+        lineage::{
+            election::{Evidence, WholeRecord},
+            record::Record,
+        },
         session::{Kind, Session},
     },
+    group::Tally,
     layout::{PREFER_AVAILABILITY, node::MARKS},
     memdb::Tree,
-    wire::lineage::Knowledge,
+    wire::lineage::{Knowledge, Majority},
 };
 
 /// The word in `nodes/NAME/marks` for a node that has no copy.
@@ -41,6 +51,8 @@ pub(super) struct UpToDate {
     reported: QuorumState,
     /// Whether nodes have left the ring since that report.
     is_report_outdated: bool,
+    /// That of the messaging daemon, unless it has reported something since.
+    tally: Option<Tally>,
     is_up_to_date: bool,
     /// What the last election has shown, and what this session has added.
     evidence: Evidence,
@@ -57,11 +69,13 @@ pub(super) struct UpToDate {
 
 impl UpToDate {
     /// What this member's next claim says, except for its record.
-    pub(super) fn knowledge(&self, disk: &Disk) -> Knowledge {
+    pub(super) fn knowledge(&self, own: &Member, disk: &Disk) -> Knowledge {
+        let recorded = own.standing().record().and_then(|it| it.tally);
         Knowledge {
             is_up_to_date: self.is_up_to_date,
             has_earlier_record: disk.synced().sequence < self.record_ends,
-            companions: None,
+            has_kept_ring: self.reported.is_quorate && recorded.is_some() && recorded == self.tally,
+            ..Knowledge::default()
         }
     }
 
@@ -77,22 +91,29 @@ impl UpToDate {
         if !quorum.is_quorate {
             self.handle_break(own);
         }
+        // The first report of a connection is no news.
+        if !self.reported.ring.is_empty() {
+            self.tally = None;
+        }
         (self.reported, self.is_report_outdated, self.is_settled) = (quorum, false, false);
     }
 
     /// Another partition may have had quorum.
     fn handle_break(&mut self, own: &Member) {
-        (self.is_up_to_date, self.evidence.is_continued) = (false, false);
+        self.evidence.handle_break();
+        (self.is_up_to_date, self.tally) = (false, None);
         (self.lost_after, self.is_settled) = (Some(own.dfsm.app().nonce()), false);
     }
 
     pub(super) fn handle_broken_ring(&mut self) {
-        self.is_report_outdated = true;
+        (self.is_report_outdated, self.tally) = (true, None);
     }
 
     pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &Member) {
         // The claims say nothing about a loss of quorum that has followed them.
-        evidence.is_continued &= self.lost_after != Some(own.dfsm.app().nonce());
+        if self.lost_after == Some(own.dfsm.app().nonce()) {
+            evidence.handle_break();
+        }
         // The others may go on before the leader's tree has arrived here.
         self.is_up_to_date &= evidence.has_leading_tree;
         // A paused daemon reads all reports before the changes of the group, so none may follow the break.
@@ -125,8 +146,8 @@ impl UpToDate {
         let copies = own.nodes.nodes.iter();
         let copies = copies.filter(|node| !only_votes(own.tree(), &node.name));
         let copies = copies.map(|node| node.id);
-        let has_worked_last = |record: &Vec<u32>| {
-            let others = copies.clone().filter(|node| !record.contains(node));
+        let has_worked_last = |record: &WholeRecord| {
+            let others = copies.clone().filter(|node| record.may_have_worked(*node));
             !session.votes.is_majority(others)
         };
         if evidence.whole_records.iter().any(has_worked_last) {
@@ -156,6 +177,19 @@ impl UpToDate {
     }
 }
 
+/// The majority that a record of this session names. A minority's is the last one whose term is known to be established:
+/// another majority may take the number of one that was only promised.
+fn last_majority(own: &Member, session: &Session) -> Option<Majority> {
+    let lineage = own.standing().lineage();
+    let term = match session.kind {
+        Kind::Majority(term) | Kind::Degraded(term) => Some(term),
+        Kind::Minority if session.legacy().is_empty() => lineage.term,
+        Kind::Minority | Kind::Mixed | Kind::Fallback(_) => None,
+    };
+    let (cluster, term) = lineage.cluster.zip(term)?;
+    Some(Majority { cluster, term })
+}
+
 fn only_votes(tree: &Tree, node: &str) -> bool {
     let short = node.split('.').next().unwrap_or_default();
     let marks = tree.file(format!("nodes/{short}/{MARKS}").as_bytes());
@@ -178,6 +212,11 @@ impl Committer {
         self.up_to_date.handle_break(&self.member);
     }
 
+    /// The messaging daemon has this tally. Unless it has just been connected, all its reports up to then have been handled.
+    pub fn handle_tally(&mut self, tally: Tally) {
+        (self.up_to_date.tally, self.up_to_date.is_settled) = (Some(tally), false);
+    }
+
     /// Lets the members go on without the changes that they may have missed. Returns whether they were waiting.
     pub fn stop_waiting(&mut self, now: Now) -> bool {
         if !self.up_to_date.is_waiting || !self.member.has_entered() {
@@ -198,8 +237,8 @@ impl Committer {
     /// To be called at the start, if a daemon that keeps no record was writable until now, together with these other
     /// nodes. Switching daemons then counts as a restart.
     pub fn take_over(&mut self, companions: Vec<u32>) {
-        if self.member.standing().companions().is_none() {
-            self.set_record(Some(companions));
+        if self.member.standing().record().is_none() {
+            self.set_record(Some(Record::naming(companions)));
         }
     }
 
@@ -247,28 +286,40 @@ impl Committer {
         nodes.dedup();
         let others = nodes.iter().copied().filter(|it| *it != own.own().node);
         let others = Vec::from_iter(others);
-        let recorded = own.standing().companions();
-        let leaves_out = recorded.is_some_and(|it| others.iter().any(|node| !it.contains(node)));
+        let recorded = own.standing().record();
+        let leaves_out =
+            recorded.is_some_and(|it| others.iter().any(|node| !it.companions.contains(node)));
         // Forced quorum does not show that the other nodes have none.
         let is_only_side = !is_minority || !(state.is_report_outdated || state.reported.is_forced);
-        if is_only_side && !state.evidence.whole_records.contains(&nodes) {
-            state.evidence.whole_records.push(nodes);
+        let whole = WholeRecord::new(nodes);
+        if is_only_side && !state.evidence.whole_records.contains(&whole) {
+            state.evidence.whole_records.push(whole);
         }
-        let record = is_only_side.then_some(others);
-        if (is_only_side || leaves_out) && record.as_deref() != recorded {
-            let stored = self.set_record(record);
-            if leaves_out {
-                self.up_to_date.record_ends = stored;
-            }
-            // Otherwise the sync with which the session begins covers it.
-            if leaves_out || self.member.is_active() && is_minority {
-                self.disk.want_synced(stored);
-            }
+        // An outdated tally does no harm, and erasing it would take another transaction.
+        let tally = state.tally.or(recorded.and_then(|it| it.tally));
+        let record = is_only_side.then(|| Record {
+            companions: others,
+            majority: last_majority(own, session),
+            tally: tally.filter(|_| is_minority),
+        });
+        if !(is_only_side || leaves_out) || record.as_ref() == recorded {
+            return;
+        }
+        // A tally is of no use after a power cut.
+        let lasting = |it: &Record| (it.companions.clone(), it.majority);
+        let is_news = record.as_ref().map(lasting) != recorded.map(lasting);
+        let stored = self.set_record(record);
+        if leaves_out {
+            self.up_to_date.record_ends = stored;
+        }
+        // Otherwise the sync with which the session begins covers it.
+        if leaves_out || is_news && self.member.is_active() && is_minority {
+            self.disk.want_synced(stored);
         }
     }
 
-    fn set_record(&mut self, companions: Option<Vec<u32>>) -> Sequence {
-        self.member.dfsm.app_mut().set_companions(companions);
+    fn set_record(&mut self, record: Option<Record>) -> Sequence {
+        self.member.dfsm.app_mut().set_record(record);
         self.disk.standing_changed()
     }
 

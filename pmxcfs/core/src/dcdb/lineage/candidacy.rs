@@ -140,7 +140,8 @@ impl Candidacy {
             running: Running::default(),
             ring: self.ring.clone(),
             knowledge: Knowledge {
-                companions: standing.companions.clone(),
+                companions: standing.record().map(|it| it.companions.clone()),
+                majority: standing.record().and_then(|it| it.majority),
                 ..self.knowledge
             },
         }

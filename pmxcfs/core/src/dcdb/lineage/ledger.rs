@@ -22,7 +22,10 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::ordmap::DiffItem;
 
-use super::{Standing, record};
+use super::{
+    Standing,
+    record::{self, Record},
+};
 use crate::{
     dcdb::{
         storage::{LedgerEdit, LedgerRow},
@@ -59,7 +62,7 @@ pub(in crate::dcdb) struct Ledger {
     /// The roots of the trees that the rows of `BASE` and `BEFORE_LOCAL` lead back to.
     bases: [Option<Root>; 2],
     has_departure: bool,
-    companions: Option<Vec<u32>>,
+    record: Option<Record>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +240,7 @@ fn value_of(rows: &[LedgerRow], kind: u8) -> Option<Bytes> {
     Some(rows.iter().find(|row| row.kind == kind)?.value.clone())
 }
 
-fn record_in(rows: &[LedgerRow]) -> Option<Vec<u32>> {
+fn record_in(rows: &[LedgerRow]) -> Option<Record> {
     record::decode(&value_of(rows, LINEAGE)?, value_of(rows, RECORD))
 }
 
@@ -263,7 +266,7 @@ impl Ledger {
             lineage: None,
             bases: [None; 2],
             has_departure: value(DEPARTURE).is_some(),
-            companions: None,
+            record: None,
         };
         let mut standing = Standing::default();
         let version = ledger.tree.version();
@@ -283,8 +286,8 @@ impl Ledger {
                 standing.mark_committed(seal.committed);
                 standing.watermarks.proven = seal.proven;
                 standing.lineage = lineage.clone();
-                standing.companions = record_in(rows);
-                ledger.companions.clone_from(&standing.companions);
+                standing.record = record_in(rows);
+                ledger.record.clone_from(&standing.record);
                 ledger.bases = bases_of(&standing).map(|(_, base)| base.map(Tree::root));
                 ledger.lineage = Some(lineage);
             }
@@ -339,7 +342,7 @@ impl Ledger {
             lineage: Some(standing.lineage.clone()),
             bases: bases_of(standing).map(|(_, base)| base.map(Tree::root)),
             has_departure: standing.departure().is_some(),
-            companions: standing.companions.clone(),
+            record: standing.record.clone(),
         };
         for (old, new) in differences(&self.tree, tree) {
             for entry in old.iter().chain(&new) {
@@ -358,9 +361,9 @@ impl Ledger {
             let kept = replaced.filter(|old| base.get(old.inode) == Some(old));
             edits.extend(kept.map(|old| put(kind, old.inode.0, update_of(old).encode())));
         }
-        if next.lineage != self.lineage || next.companions != self.companions {
+        if next.lineage != self.lineage || next.record != self.record {
             let row = standing.lineage.encode();
-            edits.push(put(RECORD, 0, record::encode(&row, standing.companions())));
+            edits.push(put(RECORD, 0, record::encode(&row, standing.record())));
             edits.push(put(LINEAGE, 0, row));
         }
         if let Some(departure) = standing.departure() {

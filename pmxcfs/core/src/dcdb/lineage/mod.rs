@@ -13,7 +13,7 @@ mod idle;
 pub(super) mod ledger;
 pub(super) mod offline;
 mod recent;
-mod record;
+pub(super) mod record;
 mod returning;
 mod set_aside;
 mod spans;
@@ -21,7 +21,7 @@ mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::{candidacy::Elected, watermarks::Watermarks};
+use self::{candidacy::Elected, record::Record, watermarks::Watermarks};
 use crate::{
     layout::CONF,
     memdb::{Digest, GuestPath, Tree, TreeEntry},
@@ -40,8 +40,8 @@ pub(super) struct Standing {
     before_local: Option<Tree>,
     /// The record of the offline changes, unless an earlier release has made some of them.
     departure: Option<Departure>,
-    /// The other members of the last session that could accept changes, if that is known. See `commit::up_to_date`.
-    companions: Option<Vec<u32>>,
+    /// The last session that could accept changes, if that is known. See `commit::up_to_date`.
+    record: Option<Record>,
     /// The ID of this node, and the locks and temporary files that it had when its host booted.
     node: u32,
     abandoned: BTreeSet<Digest>,
@@ -92,12 +92,12 @@ impl Standing {
         self.node = node;
     }
 
-    pub(super) fn companions(&self) -> Option<&[u32]> {
-        self.companions.as_deref()
+    pub(super) fn record(&self) -> Option<&Record> {
+        self.record.as_ref()
     }
 
-    pub(super) fn set_companions(&mut self, companions: Option<Vec<u32>>) {
-        self.companions = companions;
+    pub(super) fn set_record(&mut self, record: Option<Record>) {
+        self.record = record;
     }
 
     pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
@@ -212,7 +212,7 @@ impl Standing {
         self.lineage.repaired = non_zero(tree.version());
         self.lineage.offline = None;
         self.lineage.idle_since = None;
-        self.companions = None;
+        self.record = None;
         self.base = None;
         self.before_local = None;
     }

@@ -12,6 +12,7 @@ use super::{
         candidacy::{Candidacy, Elected},
         election::{Election, Votes},
         ledger,
+        record::Record,
     },
     replica::{Effect, Replica},
     session::{Kind, Session},
@@ -208,8 +209,8 @@ impl Participant {
         self.candidacy.knowledge = knowledge;
     }
 
-    pub(super) fn set_companions(&mut self, companions: Option<Vec<u32>>) {
-        self.standing.set_companions(companions);
+    pub(super) fn set_record(&mut self, record: Option<Record>) {
+        self.standing.set_record(record);
     }
 
     pub(super) fn set_doubts_order(&mut self, doubts_order: bool) {

@@ -69,6 +69,7 @@ fn sample() -> Claim {
             is_up_to_date: true,
             has_earlier_record: false,
             companions: Some(vec![34]),
+            ..Knowledge::default()
         },
         departure: Some(Departure {
             base: 25,
@@ -149,6 +150,30 @@ fn claim_may_grow_and_shows_its_level_by_its_length() {
             }
             _ => assert_eq!(claim, Err(ClaimError::TooOld { is_serving: true })),
         }
+    }
+}
+
+/// Level 2 ignores the level, the new flags and what follows its own fields.
+#[test]
+fn level_3_only_adds_to_the_claim() {
+    let (mut old, mut new) = (sample(), sample());
+    old.knowledge.has_older_level = true;
+    new.knowledge.has_kept_ring = true;
+    new.knowledge.majority = Term::new(36).map(|term| Majority { cluster: 35, term });
+    let start = old.encode().len() - OF_LEVEL_2;
+    for (claim, rest) in [
+        (old, "02 05 01000000 22000000"),
+        (
+            new,
+            "03 1d 01000000 22000000 2300000000000000 2400000000000000",
+        ),
+    ] {
+        let bytes = claim.encode();
+        assert_eq!(
+            crate::test_support::hex(&bytes[start..]),
+            rest.replace(' ', "")
+        );
+        assert_eq!(Claim::decode(bytes), Ok(claim));
     }
 }
 

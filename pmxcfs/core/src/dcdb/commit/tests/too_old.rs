@@ -18,7 +18,7 @@ pub(super) fn without_level(message: &Bytes) -> Option<Bytes> {
     };
     let mut claim = Claim::decode(claim).unwrap();
     // Without a record, the level and its flags are the last two bytes.
-    claim.knowledge.companions = None;
+    (claim.knowledge.companions, claim.knowledge.majority) = (None, None);
     let mut bytes = claim.encode().to_vec();
     bytes.truncate(bytes.len() - 2);
     let message = Aside::Claim(epoch, bytes.into()).into_message();

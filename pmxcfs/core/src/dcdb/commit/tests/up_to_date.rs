@@ -175,6 +175,62 @@ fn half_begins_only_with_all_nodes_of_its_record() {
     assert_eq!(c.voted(&[3], false).voted(&[1, 2], true).awaited(2), NOBODY);
 }
 
+/// Four nodes, of which n1 has continued without n3 and n4, and then without the daemon of n2. Then it has lost quorum.
+fn with_witness() -> Cluster {
+    let mut c = Cluster::new(4);
+    c.make(1, [mkdir("base")]);
+    c.voted(&[1, 2], true).voted(&[3, 4], false).wait(1);
+    c.voted(&[2], false).form(&[1], &[1, 2, 3]).wait(5);
+    c.voted(&[1], false).wait(1);
+    c
+}
+
+#[test]
+fn member_is_a_witness_only_with_an_intact_record_of_this_release() {
+    let mut c = with_witness();
+    assert_eq!(c.relaunch(2).voted(&[1, 2], true).awaited(2), NOBODY);
+    let copied: fn(Vec<LedgerRow>) -> _ =
+        |rows| [written(Vec::from_iter(for_copy(&rows))), rows].concat();
+    // Release 0.1.7 ends the row after the one other node.
+    let downgraded = |mut rows: Vec<LedgerRow>| {
+        let records = rows.iter_mut().filter(|row| row.kind == 7);
+        records.for_each(|row| row.value.truncate(12));
+        rows
+    };
+    for edit in [copied, downgraded] {
+        let mut c = with_witness();
+        let rows = edit(c.rows(2));
+        c.start_with(2, &rows).voted(&[1, 2], true);
+        assert_eq!([1, 2].map(|id| c.awaited(id)), [["n3", "n4"]; 2]);
+    }
+}
+
+#[test]
+fn restart_is_no_break_only_with_the_same_tally() {
+    let tally = |daemon, messages| crate::group::Tally {
+        daemon,
+        ring: 5,
+        messages,
+    };
+    let others = &["n2", "n3"][..];
+    for (later, awaited) in [
+        (tally(1, 7), &[][..]),
+        (tally(1, 9), others),
+        (tally(2, 7), others),
+    ] {
+        let mut c = Cluster::new(3);
+        c.make(1, [mkdir("base")])
+            .voted(&[2, 3], false)
+            .voted(&[1], true)
+            .wait(1);
+        c.node(1).core.handle_tally(tally(1, 7));
+        c.wait(1);
+        c.relaunch(1).node(1).core.handle_tally(later);
+        assert_eq!(c.voted(&[1], true).awaited(1), awaited);
+        assert_eq!(c.voted(&[1], false).voted(&[1], true).awaited(1), others);
+    }
+}
+
 #[test]
 fn one_command_overrules_for_all_members_and_outlasts_a_restart() {
     let mut c = Cluster::new(4);

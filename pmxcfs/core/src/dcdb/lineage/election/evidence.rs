@@ -1,7 +1,32 @@
 //! What the claims show about changes that the members may have missed. `commit::up_to_date` decides by it.
 
 use super::Election;
-use crate::wire::MemberId;
+use crate::wire::{MemberId, lineage::Claim};
+
+/// A record whose nodes are all members, and all hold it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::dcdb) struct WholeRecord {
+    nodes: Vec<u32>,
+    /// The members whose own records show that they have been in no later majority.
+    witnesses: Vec<u32>,
+    /// The ring, if it has stayed the same since, and has had quorum all the time.
+    kept_ring: Option<Vec<u32>>,
+}
+
+impl WholeRecord {
+    pub(in crate::dcdb) fn new(nodes: Vec<u32>) -> Self {
+        Self {
+            nodes,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a node may have been in a majority that has worked since the record.
+    pub(in crate::dcdb) fn may_have_worked(&self, node: u32) -> bool {
+        let has_had_quorum = self.kept_ring.as_ref().is_none_or(|it| it.contains(&node));
+        has_had_quorum && !self.nodes.contains(&node) && !self.witnesses.contains(&node)
+    }
+}
 
 /// What one member has learned from an election.
 #[derive(Clone, Debug, Default)]
@@ -10,12 +35,19 @@ pub(in crate::dcdb) struct Evidence {
     pub(in crate::dcdb) has_older_member: bool,
     /// Whether some member is up to date.
     pub(in crate::dcdb) is_continued: bool,
-    /// The records whose nodes are all members, and all hold them.
-    pub(in crate::dcdb) whole_records: Vec<Vec<u32>>,
+    pub(in crate::dcdb) whole_records: Vec<WholeRecord>,
     /// The other members whose disks may have a record that leaves this one out.
     pub(in crate::dcdb) holders: Vec<MemberId>,
     /// Whether this member has the leader's tree already.
     pub(in crate::dcdb) has_leading_tree: bool,
+}
+
+impl Evidence {
+    /// Forgets all that holds only while no other partition has had quorum.
+    pub(in crate::dcdb) fn handle_break(&mut self) {
+        self.is_continued = false;
+        (self.whole_records.iter_mut()).for_each(|it| it.kept_ring = None);
+    }
 }
 
 impl Election {
@@ -24,6 +56,28 @@ impl Election {
         let companions = self.claim(at)?.knowledge.companions.as_ref()?;
         let is_named = |node: &u32| *node == self.node(at) || companions.contains(node);
         Some(self.votes.0.keys().copied().filter(is_named).collect())
+    }
+
+    /// What the claims say about the time since the whole record of these `nodes`.
+    fn whole_record(&self, nodes: &[u32]) -> WholeRecord {
+        let mut whole = WholeRecord::new(nodes.to_vec());
+        if self.claims().any(|(_, it)| it.knowledge.has_older_level) {
+            return whole;
+        }
+        let holders = self.claims().filter(|it| nodes.contains(&self.node(it.0)));
+        let holders = holders.map(|(_, claim)| claim);
+        let keeper = holders.clone().find(|it| it.knowledge.has_kept_ring);
+        whole.kept_ring = keeper.map(|it| it.ring.clone());
+        // That a record names a holder would not do: the holder may have lost power before it stored that session.
+        let is_witness = |(_, claim): &(usize, &Claim)| {
+            holders.clone().all(|holder| {
+                let both = claim.knowledge.majority.zip(holder.knowledge.majority);
+                both.is_some_and(|(own, last)| own.cluster == last.cluster && own.term <= last.term)
+            })
+        };
+        let witnesses = self.claims().filter(is_witness);
+        whole.witnesses = witnesses.map(|(at, _)| self.node(at)).collect();
+        whole
     }
 
     /// The evidence for the member `own`.
@@ -46,7 +100,11 @@ impl Election {
         Evidence {
             has_older_member: self.best_legacy().is_some(),
             is_continued: said().any(|(_, knowledge)| knowledge.is_up_to_date),
-            whole_records: distinct.into_iter().filter(is_whole).cloned().collect(),
+            whole_records: distinct
+                .into_iter()
+                .filter(is_whole)
+                .map(|it| self.whole_record(it))
+                .collect(),
             holders: holders.map(|(at, _)| self.members[at].0).collect(),
             has_leading_tree,
         }

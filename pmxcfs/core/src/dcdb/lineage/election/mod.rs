@@ -22,7 +22,10 @@ mod witnesses;
 
 use std::cmp::{Ordering, Reverse};
 
-pub(in crate::dcdb) use self::{evidence::Evidence, votes::Votes};
+pub(in crate::dcdb) use self::{
+    evidence::{Evidence, WholeRecord},
+    votes::Votes,
+};
 use crate::{
     numbers::TreeVersion,
     wire::{

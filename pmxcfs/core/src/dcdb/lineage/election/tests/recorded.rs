@@ -5,7 +5,7 @@ use rand_core::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
 use super::*;
-use crate::wire::lineage::Knowledge;
+use crate::wire::lineage::{Knowledge, Majority};
 
 const ELECTIONS: u64 = 3000;
 
@@ -116,6 +116,13 @@ impl Dice {
             is_up_to_date: self.one_in(5),
             has_earlier_record: self.one_in(6),
             companions: (!self.one_in(4)).then(|| others.collect()),
+            // The members of level 3 say as much as they can, which must make no difference next to one of level 2.
+            has_older_level: own == 2,
+            majority: (own != 2).then_some(Majority {
+                cluster: 1,
+                term: Term::FIRST,
+            }),
+            has_kept_ring: own != 2,
         }
     }
 }
@@ -159,7 +166,8 @@ fn outcome(seed: u64) -> String {
     text.extend(evidence.is_continued.then_some('c'));
     for record in &evidence.whole_records {
         text.push('r');
-        text.extend(record.iter().map(u32::to_string));
+        let cleared = (1..=3).filter(|node| !record.may_have_worked(*node));
+        text.extend(cleared.map(|node| node.to_string()));
     }
     text.extend(evidence.holders.iter().map(|it| format!("h{}", it.node)));
     text

@@ -1,11 +1,11 @@
-//! Two nodes, and the server of their QDevice on a third host.
+//! Nodes, and the server of their QDevice on one more host.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tests::expect::{await_ok, await_quorum};
+use tests::expect::{await_ok, await_view};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::corosync::{Corosync, Settings};
+use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use tests::lab::daemon::{STOP_DEADLINE, binary};
 use tests::lab::quorum::QuorumView;
 use tests::lab::tenants::{device, device_server, quick_device_section};
@@ -13,41 +13,51 @@ use tests::lab::{Lab, Program, Requirement, available, needs};
 
 use crate::support::stop;
 
-/// The host of the server.
+/// The host of the server, for two nodes.
 pub(super) const SERVER: usize = 3;
 
-pub(super) struct Pair {
+pub(super) struct Voters {
     /// The programs of the QDevice, by host. They end before their hosts.
     pub(super) devices: BTreeMap<usize, Program>,
     pub(super) cluster: Cluster,
 }
 
-impl Pair {
-    /// Returns `None` if this machine cannot run it.
+impl Voters {
+    /// Two nodes. Returns `None` if this machine cannot run them.
     pub(super) fn start(messaging: &str) -> Option<Self> {
         Self::start_with(messaging, &binary().unwrap())
     }
 
     pub(super) fn start_with(messaging: &str, pmxcfs: &Path) -> Option<Self> {
+        Self::start_many(2, messaging, pmxcfs, quick_device_section(SERVER))
+    }
+
+    /// `device`: its section of `corosync.conf`.
+    pub(super) fn start_many(
+        count: usize,
+        messaging: &str,
+        pmxcfs: &Path,
+        device: String,
+    ) -> Option<Self> {
         if !(available(&needs::CLUSTER) && available(&[Requirement::Qdevice])) {
             return None;
         }
-        let lab = Lab::new(SERVER).unwrap();
-        let mut settings = Settings::new(2).with_messaging(messaging);
-        settings.quorum.push(quick_device_section(SERVER));
-        let server = device_server(lab.host(SERVER)).unwrap();
+        let lab = Lab::new(count + 1).unwrap();
+        let mut settings = Settings::new(count).with_messaging(messaging);
+        settings.quorum.push(device);
+        let server = device_server(lab.host(count + 1)).unwrap();
         let corosync = Corosync::start_cluster(&lab, &settings).unwrap();
-        let binaries = [pmxcfs.to_owned(), pmxcfs.to_owned()];
-        let mut pair = Self {
-            devices: [(SERVER, server)].into(),
+        let binaries = vec![pmxcfs.to_owned(); count];
+        let mut voters = Self {
+            devices: [(count + 1, server)].into(),
             cluster: Cluster::without_pmxcfs(lab, corosync, &binaries),
         };
-        for id in [1, 2] {
-            pair.start_device(id);
-            pair.cluster.start_pmxcfs(id, &[]).unwrap();
+        for id in 1..=count {
+            voters.start_device(id);
+            voters.cluster.start_pmxcfs(id, &[]).unwrap();
         }
-        pair.await_both();
-        Some(pair)
+        voters.await_all();
+        Some(voters)
     }
 
     /// Waits for the messaging daemon, without which the device exits.
@@ -103,13 +113,15 @@ impl Pair {
         self.cluster.await_writable(id, true).unwrap();
     }
 
-    /// Waits until both nodes have all votes, and have made a change together.
-    pub(super) fn await_both(&self) {
-        for id in [1, 2] {
-            await_quorum(self.cluster.lab.host(id), 3);
-            self.cluster.await_online(id, 2).unwrap();
+    /// Waits until all nodes have all votes, and have made a change together.
+    pub(super) fn await_all(&self) {
+        let count = self.cluster.binaries.len();
+        for id in 1..=count {
+            let host = self.cluster.lab.host(id);
+            await_view(FORM_DEADLINE, host, |it| it.quorate && it.total > count);
+            self.cluster.await_online(id, count).unwrap();
         }
-        for id in [1, 2] {
+        for id in 1..=count {
             await_ok(SYNC_DEADLINE, "a synced change", || {
                 let script = "echo >/etc/pve/probe && sync /etc/pve/probe";
                 self.cluster.lab.host(id).sh_ok(script)
