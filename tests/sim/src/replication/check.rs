@@ -174,7 +174,7 @@ impl Checker {
         Self {
             nodes: disks.iter().map(observed).collect(),
             initial: disks.iter().filter_map(|disk| disk.load().ok()).collect(),
-            missed: Missed::new(disks.len(), options.votes, has_legacy),
+            missed: Missed::new(disks.len(), options, has_legacy),
             has_legacy,
             votes: options.votes,
             is_strict: !has_legacy,

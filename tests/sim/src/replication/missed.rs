@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use pmxcfs::{dcdb::commit::QuorumState, memdb::Tree};
 
-use super::{disk::mentions, net::Node, votes::Votes};
+use super::{Options, disk::mentions, net::Node, votes::Votes};
 
 /// Who has missed which changes.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
     votes: Votes,
+    /// See [`Options::notices_absence`].
+    notices_absence: bool,
     /// By node: whether its daemon runs, and was last told that it has quorum.
     has_quorum: Vec<bool>,
     /// By node: whether it has yet to learn that a minority without it has had the vote.
@@ -24,9 +26,10 @@ fn has(tree: &Tree, token: &[u8]) -> bool {
 }
 
 impl Missed {
-    pub(super) fn new(nodes: usize, votes: Votes, has_legacy: bool) -> Self {
+    pub(super) fn new(nodes: usize, options: &Options, has_legacy: bool) -> Self {
         Self {
-            votes,
+            votes: options.votes,
+            notices_absence: options.notices_absence(),
             has_quorum: vec![false; nodes],
             is_outvoted: vec![false; nodes],
             tokens: Vec::new(),
@@ -50,8 +53,8 @@ impl Missed {
         self.is_outvoted[node] &= quorum.is_quorate;
         self.is_divided |= quorum.is_forced;
         if quorum.is_quorate && !self.is_majority(&ring) {
-            // No daemon can tell this from a vote that comes late.
-            self.is_divided |= self.is_outvoted[node];
+            // Unless its host has stood still, no daemon can tell this from a vote that comes late.
+            self.is_divided |= self.is_outvoted[node] && !self.notices_absence;
             for other in (0..self.has_quorum.len()).filter(|it| !ring.contains(it)) {
                 self.is_outvoted[other] |= self.has_quorum[other];
             }

@@ -290,6 +290,11 @@ impl Options {
         self.seed % 2 == 1
     }
 
+    /// Whether a host that has been outvoted has stood still, and so notices that. Otherwise it takes it for a late vote.
+    pub(super) fn notices_absence(&self) -> bool {
+        self.votes == Votes::QDevice && self.seed % 8 < 6
+    }
+
     /// The same history with these faults.
     #[must_use]
     pub fn with_faults(self, faults: &[Fault]) -> Self {

@@ -73,6 +73,7 @@ impl World {
         let mut net = Net::new(options.nodes, options.safe_delivery, options.split_changes);
         net.set_omits_changes(options.omits_changes);
         net.set_votes(options.votes);
+        net.set_notices_absence(options.notices_absence());
         net.set_gaps(options.gaps);
         net.set_always_quorate(options.always_quorate);
         let mut env = Env {

@@ -8,7 +8,7 @@
 //! ring.
 //!
 //! Quorum changes do not go through the groups. A process reads them first, so a quorum change may
-//! overtake messages of the previous ring.
+//! overtake messages of the previous ring. With a QDevice, some come only after the change of members.
 
 mod datagrams;
 mod outside;
@@ -56,6 +56,12 @@ pub enum Event {
     },
     /// The ring is breaking: other members may not get the messages that follow.
     Breaking,
+    /// Nodes have left a quorate ring. The change of members follows, and then [`Self::Reported`].
+    BrokenRing,
+    /// The report of quorum for the new ring can be read from here on.
+    Reported,
+    /// Another ring has had quorum while this host still took its own for quorate.
+    Absence,
     /// The new ring does not directly follow the last one that was announced.
     SkippedRing,
     /// The membership changed.
@@ -162,6 +168,8 @@ pub(crate) struct Net {
     has_gaps: bool,
     is_always_quorate: bool,
     votes: Votes,
+    /// Whether a host notices that another ring has had quorum, as one does that has stood still.
+    notices_absence: bool,
     only_receiver: Option<Node>,
 }
 
@@ -182,6 +190,7 @@ impl Net {
             has_gaps: false,
             is_always_quorate: false,
             votes: Votes::Equal,
+            notices_absence: false,
             only_receiver: None,
         }
     }
@@ -499,6 +508,7 @@ impl Net {
                 members.contains(&other) && old_rings[other] == old_rings[*at]
             };
             self.stall(*at);
+            let is_reported_late = self.announce_break(*at, &ring);
             let host = &mut self.hosts[*at];
             host.past = (host.ring, host.delivered);
             host.ring = Some(self.rings.len());
@@ -518,6 +528,9 @@ impl Net {
                     id,
                     self.split_changes,
                 );
+            }
+            if is_reported_late {
+                host.events[Group::Config as usize].push_back(Event::Reported);
             }
         }
         self.rings.push(ring);
@@ -550,7 +563,13 @@ impl Net {
 
     /// Returns the next quorum change.
     pub(crate) fn next_quorum(&mut self, node: Node) -> Option<QuorumState> {
-        self.hosts[node].quorum.pop_front()
+        let host = &mut self.hosts[node];
+        let mut events = host.events[Group::Config as usize].iter();
+        // A report is held back only until there is another.
+        if host.quorum.len() == 1 && events.any(|it| matches!(it, Event::Reported)) {
+            return None;
+        }
+        host.quorum.pop_front()
     }
 
     /// Returns the next event of a group.

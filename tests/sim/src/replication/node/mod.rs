@@ -121,6 +121,7 @@ pub(crate) struct Daemon {
     /// Whether it has lacked quorum at some point of this run, and so when an answer was decided. A minority that waits
     /// for the other nodes has none either.
     was_cut_off: bool,
+    is_absence_due: bool,
     /// Whether it has acknowledged a change since it started.
     has_joined: bool,
     tick_ms: u64,
@@ -244,6 +245,7 @@ impl Daemon {
             quorate: false,
             settled: Vec::new(),
             was_cut_off: true,
+            is_absence_due: false,
             tick_ms: env.now_ms,
             has_input: false,
             returning: None,
@@ -513,7 +515,7 @@ impl Daemon {
             } => self
                 .status
                 .handle_membership(now, &members, !joined.is_empty()),
-            Event::Breaking | Event::SkippedRing => {}
+            _ => {}
         }
     }
 
@@ -530,6 +532,9 @@ impl Daemon {
                 self.view = (view, 0);
                 // What is answered in the old group is checked against its members.
                 self.advance(env);
+                if std::mem::take(&mut self.is_absence_due) {
+                    self.with_committer(env, |it, _| it.handle_absence());
+                }
                 match &mut self.config {
                     Engine::Current(it) => it.handle_membership(now, &members, &joined),
                     Engine::Legacy(it) => {
@@ -540,6 +545,13 @@ impl Daemon {
             }
             // It has no place in the order of messages, at which the trees could be compared.
             Event::SkippedRing => return self.with_committer(env, Committer::handle_skipped_ring),
+            Event::BrokenRing => return self.with_committer(env, Committer::handle_broken_ring),
+            Event::Absence => {
+                // The real shell passes it on together with the change of members.
+                self.is_absence_due = env.net.has_change_next(self.node);
+                return self.with_committer(env, |it, _| it.handle_absence());
+            }
+            Event::Reported => return,
             Event::Breaking => {
                 // From here on, the node may receive other messages than the rest, so it gets its
                 // own view.
