@@ -382,7 +382,9 @@ async function recover([address]) {
 
   await link('Services');
   await page.getByRole('row', { name: /n1 Not shared/ }).waitFor();
-  await page.getByRole('row', { name: /n2 Stopped Earlier .*cluster<b> No check/ }).waitFor();
+  await page
+    .getByRole('row', { name: /n2 Blocked Earlier .*cluster There is no unit <b>/ })
+    .waitFor();
   await fitsPhone(page, 'services');
   const pointer = await api('get', '/pvecm/files', { path: 'nginx' });
   const removal = await api('remove', '/pvecm/files', { path: 'nginx' });

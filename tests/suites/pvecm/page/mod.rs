@@ -81,7 +81,8 @@ fn cause_conflicts(nodes: &PveLab) {
 
 /// Makes two deploys, and writes what a watch on this node would report.
 fn report_nginx(nodes: &PveLab, id: usize) {
-    let report = r#"{"state":"stopped","copy":"/etc/nginx/cluster<b>"}"#;
+    let report =
+        r#"{"state":"blocked","detail":"there is no unit <b>","copy":"/etc/nginx/cluster"}"#;
     let dir = nodes.path(1, "priv/pmxcfs-rollouts");
     fs::create_dir(&dir).unwrap();
     // Without a watch, only the next command finds that a deploy has ended.
