@@ -392,7 +392,7 @@ fn fuse_is_missing(nodes: &PveLab) {
     }
 }
 
-/// All addresses are edited, which both daemons refuse to apply.
+/// All addresses are edited. Corosync rejects that, and corosync-lite keeps the old ones, since the new ones never answer.
 fn network_is_mistyped(nodes: &PveLab) {
     let edit = |script: &str| {
         nodes
@@ -409,12 +409,7 @@ fn network_is_mistyped(nodes: &PveLab) {
             await_problem(nodes, id, risk, true);
         }
     }
-    await_text(
-        nodes,
-        &[1],
-        &format!("{LOGS}/pve-cluster.log"),
-        "cannot reload",
-    );
+    await_text(nodes, &[1], &format!("{LOGS}/corosync.log"), "becomes 90");
     for id in [1, 2] {
         let links = nodes.pvecm(id, "link list");
         for node in [1, 2] {

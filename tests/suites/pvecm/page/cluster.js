@@ -319,7 +319,8 @@ async function recover([address]) {
       [method, path, params],
     );
   await open(page, address);
-  await heading(page, 'lab: 6 open conflicts');
+  await heading(page, 'The service nginx is blocked on n2');
+  await page.getByText('6 open conflicts').first().waitFor();
   await link('Compare and resolve');
   await page.getByText('Secret: run').waitFor();
   await fitsPhone(page, 'conflicts');

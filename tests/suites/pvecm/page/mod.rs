@@ -122,6 +122,7 @@ fn page_creates_cluster_and_removes_node() {
         cause_conflicts(&nodes);
         report_nginx(&nodes, 2);
         browser.run(&nodes, 1, "recover", &[1]);
+        fs::remove_file(nodes.path(1, "priv/pmxcfs-rollouts/nginx+n2.tmp.0")).unwrap();
         let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
         let wanted = "a: 2\n\nb: 3\noffline\nlater\na\nb\nsecret\n";
         assert_eq!(nodes.host(2).run(files), wanted);

@@ -27,7 +27,8 @@ page.on('request', (request) => assert(!request.url().split('#')[0].includes(sec
 await page.goto(link).catch(() => {});
 await page.locator('#details-button').click();
 await page.locator('#proceed-link').click();
-await page.getByRole('heading', { name: /online|only node/ }).waitFor();
+const title = option === '--remote' ? /online|only node/ : 'The service nginx is blocked on n1';
+await page.getByRole('heading', { name: title }).waitFor();
 await page.getByText(/checks? passed/).waitFor();
 const visited = await page.evaluate(() => navigation.entries().map(({ url }) => url));
 assert(!visited.join().includes(secret), `${visited}`);
