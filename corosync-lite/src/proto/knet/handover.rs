@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::host::Host;
-use super::link::{Link, LinkDownReason, PingTime};
+use super::link::{Link, LinkDownReason};
+use super::standing::{Dropped, Standing};
 use super::{Event, Path};
 use crate::wire::NodeId;
 
@@ -21,45 +22,6 @@ use crate::wire::NodeId;
 const OVERLAP: Duration = Duration::from_secs(1);
 /// A dropped path that is still needed after this time is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
-
-/// What a path's part in a handover depends on.
-#[derive(Debug, Default)]
-pub(super) struct Standing {
-    dropped: Option<Dropped>,
-    has_answered: bool,
-    /// When the peer's last ping arrived, unless the peer has dropped the path.
-    listed_by_peer: Option<Instant>,
-}
-
-/// The configuration no longer lists a path.
-#[derive(Clone, Copy, Debug)]
-struct Dropped {
-    since: Instant,
-    /// Not 0, and unique among the paths to a host.
-    mark: u8,
-    is_reported: bool,
-}
-
-impl Standing {
-    pub(super) fn is_dropped(&self) -> bool {
-        self.dropped.is_some()
-    }
-
-    /// The timestamp for a ping on this path. The mark is the highest byte of the nanoseconds.
-    pub(super) fn marked(&self, mut time: PingTime) -> PingTime {
-        let [.., mark] = &mut time;
-        *mark = self.dropped.map_or(0, |dropped| dropped.mark);
-        time
-    }
-
-    pub(super) fn note_ping(&mut self, now: Instant, [.., mark]: PingTime) {
-        self.listed_by_peer = (mark == 0).then_some(now);
-    }
-
-    pub(super) fn note_pong(&mut self) {
-        self.has_answered = true;
-    }
-}
 
 impl Link {
     /// Whether it has worked since this time, and the peer lists it.

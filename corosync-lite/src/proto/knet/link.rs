@@ -15,9 +15,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::Discard;
-use super::handover::Standing;
 use super::loss::Loss;
 use super::pmtud::Pmtud;
+use super::standing::{PingTime, Standing};
 use super::stats::{Latencies, Traffic};
 
 const MAX_OUTSTANDING: usize = 16;
@@ -71,9 +71,6 @@ pub enum LinkDownReason {
     /// The host was removed from the configuration.
     Removed,
 }
-
-/// Timestamp in a ping, in wire format.
-pub(super) type PingTime = [u8; 16];
 
 /// One link to one host.
 #[derive(Debug)]

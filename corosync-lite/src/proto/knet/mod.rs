@@ -30,6 +30,7 @@ mod receive;
 mod reconfigure;
 pub mod seal;
 mod send;
+mod standing;
 mod stats;
 pub mod suite;
 mod surface;

@@ -10,8 +10,9 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 
 use super::Path;
-use super::link::{Link, PingTime};
+use super::link::Link;
 use super::seal::Seal;
+use super::standing::PingTime;
 use super::stats::{Purpose, Stats};
 use super::suite::SuiteId;
 use crate::wire::NodeId;

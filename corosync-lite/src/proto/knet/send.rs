@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::link::PingTime;
 use super::outbox::Destination;
+use super::standing::PingTime;
 use super::{Knet, Purpose, Target};
 use crate::wire::NodeId;
 use crate::wire::knet::{DataHeader, MAX_FRAGMENTS};
