@@ -42,7 +42,7 @@ const BATCH_EVENTS: usize = 256;
 /// A batch ends after this many bytes of messages: state transfers send many large ones.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// Delay before retrying to read the node list or the tally.
+/// Delay before retrying to read the node list, or looking for the tally.
 const STALE_RETRY: Duration = Duration::from_millis(100);
 
 /// Group messaging through the local Corosync.
@@ -71,8 +71,6 @@ struct Link {
     ring: Vec<u32>,
     ring_seq: u64,
     counters: Counters,
-    /// Whether the tally has to be reported again.
-    is_tally_due: bool,
     /// The Unix time up to which all events have been read.
     drained_at: u64,
     /// Whether quorum was lost since then.
@@ -127,8 +125,7 @@ impl Group for CorosyncGroup {
         if self.link.is_some() {
             return Ok(());
         }
-        let mut link = Link::open()?;
-        let tally = link.counters.read(link.ring_seq)?;
+        let (link, tally) = Link::open()?;
         self.pending = vec![GroupEvent::NodeList(link.nodes.clone())];
         self.pending.extend(tally.map(GroupEvent::Tally));
         self.link = Some(link);
@@ -309,7 +306,8 @@ struct Polled {
 }
 
 impl Link {
-    fn open() -> Result<Self, GroupError> {
+    /// Also returns the first tally.
+    fn open() -> Result<(Self, Option<Tally>), GroupError> {
         let mut quorum = Quorum::connect(RESPONSE_TIMEOUT)?;
         if !quorum.has_provider()? {
             return Err(GroupError::NoQuorumProvider);
@@ -319,7 +317,8 @@ impl Link {
         let votes = Votes::open()?;
         let mut map = NodeMap::open()?;
         let nodes = map.read()?;
-        Ok(Self {
+        let (counters, tally) = Counters::open(ring_seq)?;
+        let link = Self {
             // Members are known by the id that CPG uses.
             local: cpg::local_node(RESPONSE_TIMEOUT)?,
             quorum,
@@ -332,15 +331,15 @@ impl Link {
             has_backlog: false,
             ring: Vec::new(),
             ring_seq,
-            counters: Counters::open()?,
-            is_tally_due: false,
+            counters,
             drained_at: clock::unix_seconds(),
             has_lost_quorum: false,
             members: Vec::new(),
             regained: None,
             config: None,
             status: None,
-        })
+        };
+        Ok((link, tally))
     }
 
     fn member(&mut self, group: GroupName) -> &mut Option<cpg::Receiver> {
@@ -352,7 +351,7 @@ impl Link {
 
     fn poll(&self, timeout: Option<Duration>, wake: BorrowedFd<'_>) -> Polled {
         let began_at = clock::unix_seconds();
-        let timeout = if self.nodes_stale || self.is_tally_due {
+        let timeout = if self.nodes_stale || self.counters.is_due() {
             Some(timeout.map_or(STALE_RETRY, |time| time.min(STALE_RETRY)))
         } else {
             timeout
@@ -408,7 +407,7 @@ impl Link {
         };
         // The tally must follow all that it covers, and no report that it does not.
         if events[first..].iter().any(is_report) || tally.is_some() && self.has_backlog {
-            self.is_tally_due = true;
+            self.counters.outdate();
         } else {
             events.extend(tally.map(GroupEvent::Tally));
         }
@@ -418,16 +417,6 @@ impl Link {
         Ok(())
     }
 
-    /// Reads the tally, if it may have changed.
-    fn take_tally(&mut self, ready: &Polled) -> Result<Option<Tally>, Error> {
-        if !std::mem::take(&mut self.is_tally_due) && ready.counters == Ready::No {
-            return Ok(None);
-        }
-        let read = self.counters.read(self.ring_seq);
-        self.is_tally_due = read.as_ref().is_err_and(Error::is_busy);
-        if self.is_tally_due { Ok(None) } else { read }
-    }
-
     /// Dispatches quorum first: if this node ends up in a minority while a write is pending, it
     /// must know that before the message is applied. Returns a tally from before the events.
     fn dispatch_ready(
@@ -435,9 +424,9 @@ impl Link {
         ready: &Polled,
         events: &mut Vec<GroupEvent>,
     ) -> Result<Option<Tally>, Lost> {
-        // A loss of quorum is reported even if this fails.
-        let tally = self.take_tally(ready);
-        let has_tally = !matches!(tally, Ok(None));
+        let is_due = ready.counters != Ready::No || self.counters.is_due();
+        let tally = is_due.then(|| self.counters.take(self.ring_seq)).flatten();
+        let has_tally = tally.is_some();
         if ready.quorum != Ready::No || has_tally {
             self.dispatch_quorum(events)?;
         }
@@ -460,7 +449,7 @@ impl Link {
             // Reading events normally reports this. If it has not, polling again would spin.
             return Err(Lost("connection closed".to_owned()));
         }
-        Ok(tally?)
+        Ok(tally)
     }
 
     /// Dispatches what the groups received before the connection was lost. If this node was removed,
