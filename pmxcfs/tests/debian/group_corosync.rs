@@ -141,6 +141,8 @@ struct Host {
 
 impl Host {
     fn connect(&mut self) {
+        // A tally comes whenever it has been read, so the last connection may have left one.
+        self.events.clear();
         // Corosync is ready some time after its start, but there is no event to wait for.
         for _ in 0..200 {
             if self.group.connect().is_ok() {
