@@ -8,7 +8,7 @@ use std::{
     str::FromStr,
 };
 
-/// Counts the changes of a tree. An entry has the version of its last change.
+/// Counts the changes of a tree; a save counts as three. An entry has the version of its last change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TreeVersion(pub(crate) u64);
 

@@ -48,6 +48,11 @@ pub(crate) fn put(path: &str, data: impl AsRef<[u8]>) -> Op {
     write_at(path, 0, data, true)
 }
 
+pub(crate) fn save(path: &str, data: impl AsRef<[u8]>) -> Op {
+    let (path, data) = (bytes(path), Bytes::copy_from_slice(data.as_ref()));
+    Op::Save { path, data }
+}
+
 pub(crate) fn truncate(path: &str, len: u32) -> Op {
     write_at(path, len, "", true)
 }

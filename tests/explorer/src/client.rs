@@ -21,7 +21,7 @@ const IDLE_SAVES: usize = 7;
 pub(crate) enum Call {
     Mkdir(String),
     Create(String, String),
-    /// Writes a temporary file, and renames it.
+    /// Writes a temporary file, and renames it. That is one change if the daemon takes saves.
     Save(String, String),
     /// Reads a file, adds to it, and saves it.
     Append(String, String),
@@ -58,7 +58,7 @@ impl Call {
         paths.map(|path| Op::Mkdir { path }).collect()
     }
 
-    fn requests(&self, tree: &Tree) -> VecDeque<Request> {
+    fn requests(&self, tree: &Tree, takes_saves: bool) -> VecDeque<Request> {
         let bytes = |text: &str| Bytes::from(text.to_owned());
         let create =
             |path: &str, data| vec![Op::Create { path: bytes(path) }, write(bytes(path), data)];
@@ -67,6 +67,10 @@ impl Call {
             to: bytes(to),
         };
         let save = |path: &str, data| {
+            if takes_saves {
+                let path = bytes(path);
+                return vec![Op::Save { path, data }];
+            }
             let temporary = format!("{path}.tmp.{}", tree.root().version);
             [create(&temporary, data), vec![rename(&temporary, path)]].concat()
         };
@@ -215,17 +219,22 @@ impl Client {
     }
 
     /// The next request, given the tree that the node shows.
-    pub(crate) fn request(&mut self, tree: &Tree) -> Option<Request> {
+    pub(crate) fn request(&mut self, tree: &Tree, takes_saves: bool) -> Option<Request> {
         if let Some(plan) = self.unplanned.take_if(|_| self.calls.is_empty()) {
             self.calls = work(self.node, &plan, tree).into();
         }
         if self.requests.is_empty() {
-            self.requests = self.calls.front()?.requests(tree);
+            self.requests = self.calls.front()?.requests(tree, takes_saves);
         }
         Some(match self.requests.front()?.clone() {
             Request::Change(op, _) => Request::Change(op, tree.generation()),
             request => request,
         })
+    }
+
+    /// Begins the call again.
+    pub(crate) fn repeat(&mut self) {
+        self.requests.clear();
     }
 
     /// The request has ended. Returns its call if that has ended too.

@@ -310,12 +310,12 @@ fn node_becomes_writable_while_a_change_is_under_way() {
     plays(&cluster, &["stop 1, work 4 after 2, start 1"]);
 }
 
-/// Plays each sequence on a copy of the cluster, and expects no finding.
+/// Plays each sequence on a copy of the cluster, with both kinds of saves, and expects no finding.
 fn plays(cluster: &Cluster, sequences: &[&str]) {
     let finding = |events: &&str| {
-        let verdict = cluster
-            .clone()
-            .play_all(&events.parse().expect("valid events"));
+        let mut both = [cluster.clone(), cluster.clone().saving_in_steps()].into_iter();
+        let verdict =
+            both.try_for_each(|mut it| it.play_all(&events.parse().expect("valid events")));
         verdict.err().map(|it| format!("'{events}': {it}"))
     };
     let findings = Vec::from_iter(sequences.iter().filter_map(finding));

@@ -111,7 +111,7 @@ impl Author {
     pub fn of(op: &Op) -> Option<Self> {
         match op {
             Op::Mkdir { .. } | Op::Create { .. } | Op::Mtime { .. } | Op::Unlock { .. } => None,
-            Op::Write { .. } | Op::Rename { .. } | Op::Delete { .. } => {
+            Op::Write { .. } | Op::Rename { .. } | Op::Save { .. } | Op::Delete { .. } => {
                 Caller::current().map(Self::of_process)
             }
         }

@@ -157,6 +157,11 @@ pub trait Backend: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether all members know [`Op::Save`]. If that ends before one is applied, it fails with [`OpError::Unsupported`].
+    fn takes_saves(&self) -> bool {
+        true
+    }
+
     /// Has a change ordered and applied; returns bytes written, or 0. Waits for the result for a
     /// limited time.
     ///

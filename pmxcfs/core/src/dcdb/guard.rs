@@ -29,6 +29,14 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
             room_for_entry(tree, path)?;
         }
         Op::Rename { from, to } => rename(tree, from, to)?,
+        Op::Save { path, data } => {
+            no_file_as_folder(path)?;
+            room_for_entry(tree, path)?;
+            if data.len() > MAX_FILE_SIZE as usize {
+                return Err(OpError::TooLarge.into());
+            }
+            room_for_bytes(tree, path, data.len() as u64)?;
+        }
         Op::Write { .. } => return write(tree, op),
         Op::Delete { .. } | Op::Mtime { .. } | Op::Unlock { .. } => {}
     }
@@ -54,7 +62,7 @@ pub fn check_conf<E: std::fmt::Display>(
     check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), E>,
 ) -> Result<(), ProposeError> {
     let is_draft = match op {
-        Op::Write { path, .. } if path == CONF.as_bytes() => false,
+        Op::Write { path, .. } | Op::Save { path, .. } if path == CONF.as_bytes() => false,
         Op::Rename { from, to } if to == CONF.as_bytes() => from == DRAFT,
         _ => return Ok(()),
     };
@@ -96,6 +104,17 @@ fn no_file_as_folder(path: &[u8]) -> Result<(), ProposeError> {
 fn room_for_entry(tree: &Tree, path: &[u8]) -> Result<(), ProposeError> {
     if tree.entry_count() >= MAX_ENTRIES && !tree.has_reserved_entry(path) {
         let text = format!("the tree has {MAX_ENTRIES} entries, which is all that it may have");
+        return Err(ProposeError::NoSpace(text));
+    }
+    Ok(())
+}
+
+fn room_for_bytes(tree: &Tree, path: &[u8], growth: u64) -> Result<(), ProposeError> {
+    if growth > 0
+        && tree.total_bytes() + growth > MAX_TOTAL_BYTES
+        && !tree.has_reserved_bytes(path, growth)
+    {
+        let text = format!("all files together may have {MAX_TOTAL_BYTES} bytes");
         return Err(ProposeError::NoSpace(text));
     }
     Ok(())
@@ -162,16 +181,7 @@ fn write(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
             truncate,
         });
     };
-    let size = u64::from(entry.size());
-    let new_size = if truncate { end } else { end.max(size) };
-    let total = tree.total_bytes() - size + new_size;
-    if new_size > size
-        && total > MAX_TOTAL_BYTES
-        && !tree.has_reserved_bytes(&path, new_size - size)
-    {
-        let text = format!("all files together may have {MAX_TOTAL_BYTES} bytes");
-        return Err(ProposeError::NoSpace(text));
-    }
+    room_for_bytes(tree, &path, end.saturating_sub(entry.size().into()))?;
     if is_resize {
         return Ok(resize(path, entry, offset));
     }
@@ -215,7 +225,7 @@ fn resize(path: Bytes, entry: &TreeEntry, len: u32) -> Op {
 mod tests {
     use super::*;
     use crate::test_support::{
-        apply_all, built, create, mkdir, put, rename, stamp, truncate, write_at,
+        apply_all, built, create, mkdir, put, rename, save, stamp, truncate, write_at,
     };
 
     const STAMP: Stamp = stamp(0, 0);
@@ -247,6 +257,7 @@ mod tests {
     fn file_cannot_replace_guest_directory() {
         let mut tree = nodes();
         assert!(is_forbidden(&tree, create("nodes/a/lxc")));
+        assert!(is_forbidden(&tree, save("nodes/a/lxc", "")));
         apply_all(&mut tree, STAMP, &[create("f")]);
         assert!(is_forbidden(&tree, rename("f", "nodes/a/lxc")));
     }
@@ -308,6 +319,13 @@ mod tests {
     }
 
     #[test]
+    fn saved_configuration_is_checked() {
+        let check = |new: &[u8], _: Option<&[u8]>| (new == b"good").then_some(()).ok_or("bad");
+        let passes = |text| check_conf(&Tree::new(), &save(CONF, text), || None, check).is_ok();
+        assert!(passes("good") && !passes("other"));
+    }
+
+    #[test]
     fn truncate_is_sent_with_data() {
         let ops = [create("f"), create("e"), write_at("f", 0, "abcd", false)];
         let mut tree = built(STAMP, &ops);
@@ -350,7 +368,13 @@ mod tests {
         apply_all(&mut full, STAMP, &[create("f128")]);
         let again = checked(&full, put("f3", &chunk));
         assert!(again.is_ok(), "the same size again");
-        let refused = checked(&full, put("f128", &chunk)).unwrap_err();
-        assert!(matches!(refused, ProposeError::NoSpace(_)), "{refused:?}");
+        for op in [put("f128", &chunk), save("f128", "x")] {
+            let refused = checked(&full, op).unwrap_err();
+            assert!(matches!(refused, ProposeError::NoSpace(_)), "{refused:?}");
+        }
+        assert!(checked(&full, save("f3", "")).is_ok());
+        assert!(checked(&Tree::new(), save("f", &chunk)).is_ok());
+        let larger = [&chunk[..], b"x"].concat();
+        assert_eq!(checked(&Tree::new(), save("f", larger)), too_large);
     }
 }

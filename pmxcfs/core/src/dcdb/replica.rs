@@ -90,6 +90,7 @@ pub struct Replica {
     is_alone: bool,
     lowest: bool,
     has_atomic_renames: bool,
+    takes_saves: bool,
     round: Option<Round>,
     mark: Mark,
     effects: VecDeque<Effect>,
@@ -107,6 +108,7 @@ impl Replica {
             is_alone: false,
             lowest: false,
             has_atomic_renames: false,
+            takes_saves: false,
             round: None,
             mark: Mark::None,
             effects: VecDeque::new(),
@@ -136,6 +138,12 @@ impl Replica {
     /// All members must do the same while one of those is among them.
     pub(super) fn set_atomic_renames(&mut self, are_atomic: bool) {
         self.has_atomic_renames = are_atomic;
+    }
+
+    /// A daemon that does not know [`Op::Save`] takes its message for a write that fails. It must fail on all members while
+    /// one of those is among them.
+    pub(super) fn set_takes_saves(&mut self, takes_saves: bool) {
+        self.takes_saves = takes_saves;
     }
 
     /// Whether this node is part of a majority.
@@ -168,6 +176,7 @@ impl Replica {
                 data,
             },
             Op::Rename { from, to } => FuseMessage::Rename { from, to },
+            Op::Save { path, data } => FuseMessage::Save { path, data },
             Op::Delete { path } => FuseMessage::Delete { path },
             Op::Mtime { path, mtime } => FuseMessage::Mtime { path, mtime },
             Op::Unlock { path, checksum } => FuseMessage::Unlock { checksum, path },
@@ -183,6 +192,7 @@ impl Replica {
             Op::Rename { from, .. } if self.has_atomic_renames && is_filled(from) => {
                 Outcome::refused(OpError::NotEmpty)
             }
+            Op::Save { .. } if !self.takes_saves => Outcome::refused(OpError::Unsupported),
             _ => self.tree.apply(op, stamp),
         };
         tracing::debug!("{op}, from node {}: {:?}", stamp.writer, outcome.result);
@@ -529,6 +539,7 @@ impl App for Replica {
                 data,
                 truncate,
             },
+            FuseMessage::Save { path, data } => Op::Save { path, data },
             FuseMessage::Mkdir { path } => Op::Mkdir { path },
             FuseMessage::Delete { path } => Op::Delete { path },
             FuseMessage::Rename { from, to } => Op::Rename { from, to },

@@ -9,6 +9,7 @@
 //! | a lock, by refreshing or releasing it | no |
 //! | a lock, by taking it | while the lock is held. Otherwise nodes that have lost power could grant it again |
 //! | a new temporary file, `NAME.tmp.NUMBER` | until it replaces a `NAME` with the same content |
+//! | a file, by a save in one change | unless its content is the same |
 //! | the seal | only if it records how far one of the other changes is committed or proven |
 //! | anything else in the tree or the ledger | yes |
 //!
@@ -209,7 +210,7 @@ fn without_time(status: &TreeEntry) -> Option<Map<String, Value>> {
     Some(fields)
 }
 
-/// Whether a change of this path may start no timer.
+/// Whether a change of this path may start no timer. So may a save of any path.
 pub(super) fn may_wait(path: &[u8]) -> bool {
     lock_name(path).is_some() || is_temporary(path) || is_lrm_status(path)
 }
@@ -410,6 +411,24 @@ mod tests {
                     let is_timed = Database::new().store_as(batches, ops);
                     assert_eq!(is_timed, expected, "{ops:?}, {batches:?}");
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn save_in_one_change_waits_like_its_steps() {
+        for (path, text, is_urgent) in [
+            (STATUS, "text", false),
+            (MANAGER, LATER, false),
+            ("f", "", false),
+            (MANAGER, MOVED, true),
+            ("f", "text", true),
+            ("new", "", true),
+        ] {
+            let op = [crate::test_support::save(path, text)];
+            for batches in [Batches::Standalone(1), Batches::Member(1)] {
+                let is_timed = Database::new().store_as(batches, &op);
+                assert_eq!(is_timed, is_urgent, "{op:?}, {batches:?}");
             }
         }
     }

@@ -32,6 +32,7 @@ impl Tree {
                 truncate,
             } => self.write(path, *offset, data, *truncate, stamp),
             Op::Rename { from, to } => return self.rename(from, to, stamp),
+            Op::Save { path, data } => self.save(path, data, stamp),
             Op::Delete { path } => self.delete(path, stamp),
             Op::Mtime { path, mtime } => self.set_mtime(path, *mtime, stamp),
             Op::Unlock { path, checksum } => self.unlock(path, checksum, stamp),
@@ -100,6 +101,35 @@ impl Tree {
         ));
         self.file_changed(path, guest.as_ref());
         let mut outcome = self.changed(len, Some(entry), None);
+        outcome.touched_conf = path == CONF.as_bytes();
+        Ok(outcome)
+    }
+
+    fn save(&mut self, path: &Bytes, data: &Bytes, stamp: Stamp) -> Result<Outcome, OpError> {
+        if data.len() > MAX_FILE_SIZE as usize {
+            return Err(OpError::TooLarge);
+        }
+        let (parent, name) = self.parent_for(path)?;
+        let guest = self.guest_for(path)?;
+        let replaced = match self.child(parent, name) {
+            Some(old) if old.is_dir() => return Err(OpError::NotDirectory),
+            old => old.map(|old| old.inode),
+        };
+        let [created, _written, renamed] = [(); 3].map(|()| self.next_root(stamp).version);
+        if let Some(replaced) = replaced {
+            self.remove(replaced);
+        }
+        let entry = self.put(TreeEntry::new(
+            Inode(created),
+            parent,
+            renamed,
+            stamp.writer,
+            stamp.mtime,
+            Name::from(name),
+            Content::File(data.clone()),
+        ));
+        self.file_changed(path, guest.as_ref());
+        let mut outcome = self.changed(0, Some(entry), replaced);
         outcome.touched_conf = path == CONF.as_bytes();
         Ok(outcome)
     }

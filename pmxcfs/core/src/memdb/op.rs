@@ -44,6 +44,16 @@ pub enum Op {
         /// New path.
         to: Bytes,
     },
+    /// Puts a new file in the place of a path; may replace a file.
+    ///
+    /// The tree is then the same as after creating, writing and renaming a temporary file: its version rises by three,
+    /// and the first of those is the inode. So nothing that compares trees has to know of this operation.
+    Save {
+        /// The file.
+        path: Bytes,
+        /// Its whole content.
+        data: Bytes,
+    },
     /// Removes a file or an empty directory.
     Delete {
         /// The entry to remove.
@@ -74,6 +84,7 @@ impl Op {
             | Self::Create { path }
             | Self::Write { path, .. }
             | Self::Rename { from: path, .. }
+            | Self::Save { path, .. }
             | Self::Delete { path }
             | Self::Mtime { path, .. }
             | Self::Unlock { path, .. } => path,
@@ -100,6 +111,7 @@ impl fmt::Display for Op {
             Self::Rename { to, .. } => {
                 write!(f, "rename '{path}' to '{}'", String::from_utf8_lossy(to))
             }
+            Self::Save { data, .. } => write!(f, "save {} bytes as '{path}'", data.len()),
             Self::Delete { .. } => write!(f, "delete '{path}'"),
             Self::Mtime { mtime, .. } => write!(f, "set the time of '{path}' to {mtime}"),
             Self::Unlock { .. } => write!(f, "unlock '{path}'"),
@@ -143,6 +155,9 @@ pub enum OpError {
     /// Invalid argument: an empty path, or a rename into itself.
     #[error("invalid argument")]
     Invalid,
+    /// A member does not know [`Op::Save`], so no member applies it.
+    #[error("not supported by all nodes")]
+    Unsupported,
 }
 
 impl OpError {
@@ -157,6 +172,7 @@ impl OpError {
             Self::TooLarge => libc::EFBIG,
             Self::NotEmpty => libc::ENOTEMPTY,
             Self::Invalid => libc::EINVAL,
+            Self::Unsupported => libc::EOPNOTSUPP,
         }
     }
 }

@@ -342,7 +342,7 @@ impl Model {
                 self.parent_ok(&path)?;
                 self.0.get(&path).ok_or(OpError::NotFound)?;
             }
-            Op::Unlock { .. } => {}
+            Op::Save { .. } | Op::Unlock { .. } => {}
         }
         Ok(())
     }
@@ -374,7 +374,54 @@ fn contents(tree: &Tree) -> BTreeMap<String, Option<Vec<u8>>> {
     entries.collect()
 }
 
+fn save_in_steps(tree: &mut Tree, path: &str, data: &[u8]) -> Result<u32, OpError> {
+    let temporary = format!("{path}.tmp.10");
+    apply(tree, &create(&temporary))?;
+    apply(tree, &put(&temporary, data))?;
+    apply(tree, &rename(&temporary, path))
+}
+
+#[test]
+fn save_follows_guests_and_observed_files() {
+    let dirs = ["nodes", "nodes/a", "nodes/a/lxc", "nodes/b", "nodes/b/lxc"];
+    let mut tree = built(STAMP, &dirs.map(mkdir));
+    let mut in_steps = tree.clone();
+    for (path, result) in [
+        ("nodes/a/lxc/100.conf", Ok(0)),
+        ("nodes/a/lxc/100.conf", Ok(0)),
+        ("user.cfg", Ok(0)),
+        ("nodes/b/lxc/100.conf", Err(OpError::GuestExists)),
+    ] {
+        assert_eq!(apply(&mut tree, &save(path, "text")), result);
+        assert_eq!(save_in_steps(&mut in_steps, path, b"text"), result);
+        assert_eq!(tree.guests(), in_steps.guests());
+        assert_eq!(tree.observed(), in_steps.observed());
+    }
+    assert!(tree.apply(&save("corosync.conf", ""), STAMP).touched_conf);
+    let large = vec![0; MAX_FILE_SIZE as usize + 1];
+    assert_eq!(apply(&mut tree, &save("f", large)), Err(OpError::TooLarge));
+}
+
 proptest! {
+    #[test]
+    fn save_leaves_the_tree_of_its_steps(
+        ops in prop::collection::vec(any_op(), 0..60),
+        path in any_path(),
+        data in prop::collection::vec(any::<u8>(), 0..4),
+    ) {
+        let mut before = Tree::new();
+        ops.iter().for_each(|op| drop(before.apply(op, STAMP)));
+        let (mut tree, mut in_steps) = (before.clone(), before.clone());
+        let outcome = tree.apply(&save(&path, &data), STAMP);
+        match before.find(path.as_bytes()).is_some_and(|it| it.is_dir()) {
+            true => prop_assert_eq!(outcome.result, Err(OpError::NotDirectory)),
+            false => prop_assert_eq!(outcome.result, save_in_steps(&mut in_steps, &path, &data)),
+        }
+        prop_assert!(tree == in_steps && tree.total_bytes() == in_steps.total_bytes());
+        outcome.change.inspect(|it| before.redo(it));
+        prop_assert!(before == tree);
+    }
+
     #[test]
     fn tree_matches_plain_map(ops in prop::collection::vec(any_op(), 0..60)) {
         let (mut tree, mut model) = (Tree::new(), Model::default());

@@ -16,7 +16,7 @@ use crate::numbers::TreeVersion;
 /// State of the whole tree: version and last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Root {
-    /// Incremented by each change; 1 in a new tree.
+    /// Rises with each change; 1 in a new tree.
     pub version: u64,
     /// Node that submitted the last change; 0 outside a cluster.
     pub writer: u32,

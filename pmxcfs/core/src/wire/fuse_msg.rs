@@ -12,13 +12,16 @@
 //! Only WRITE has data. Its offset field is the position of the data, or the new length if the data is empty and flags
 //! is 1. In MTIME that field is the time to set; otherwise it is 0.
 //!
+//! A save is a WRITE to [`NOWHERE`], with the file as its target path. A daemon that does not know saves may join while
+//! one is under way, and would leave the group on an unknown subtype. This write merely fails there.
+//!
 //! Payload of subtypes 1 to 6:
 //!
 //! ```text
 //!  0  u32   size of the data
 //!  4  u32   offset field
 //!  8  u32   length of the path
-//! 12  u32   length of the target path; 0 unless RENAME
+//! 12  u32   length of the target path; 0 unless RENAME or a save
 //! 16  u32   flags; non-zero truncates the file at the end of the data
 //! 20        path, target path, data
 //! ```
@@ -28,6 +31,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field, size_of_field, terminated};
+
+/// A path at which every change fails, in every daemon, since no directory can be named `..`.
+pub const NOWHERE: &[u8] = b"../.";
 
 /// A change, or a step in the removal of an expired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +47,13 @@ pub enum FuseMessage {
         /// Truncate the file after the written bytes.
         truncate: bool,
         /// What to write; may be empty.
+        data: Bytes,
+    },
+    /// New file with its content, in the place of any other.
+    Save {
+        /// The file.
+        path: Bytes,
+        /// Its content.
         data: Bytes,
     },
     /// New directory.
@@ -116,6 +129,7 @@ impl FuseMessage {
 
     fn decode_change(subtype: u16, payload: Bytes) -> Result<Self, DecodeError> {
         let fields = Fields::decode(payload)?;
+        let has_target = fields.to.is_some();
         // Checked first, because a rename without a target is the more serious error.
         let to = match (subtype, fields.to) {
             (subtype::RENAME, None) => return Err(DecodeError::EmptyRenameTarget),
@@ -123,6 +137,10 @@ impl FuseMessage {
         };
         let path = fields.path.ok_or(DecodeError::EmptyPath)?;
         Ok(match subtype {
+            subtype::WRITE if has_target && path == NOWHERE => Self::Save {
+                path: to,
+                data: fields.data,
+            },
             subtype::WRITE => Self::Write {
                 path,
                 offset: fields.offset,
@@ -145,7 +163,7 @@ impl FuseMessage {
     #[must_use]
     pub fn subtype(&self) -> u16 {
         match self {
-            Self::Write { .. } => subtype::WRITE,
+            Self::Write { .. } | Self::Save { .. } => subtype::WRITE,
             Self::Mkdir { .. } => subtype::MKDIR,
             Self::Delete { .. } => subtype::DELETE,
             Self::Rename { .. } => subtype::RENAME,
@@ -166,6 +184,7 @@ impl FuseMessage {
                 truncate,
                 data,
             } => encode_change(path, None, *offset, u32::from(*truncate), data),
+            Self::Save { path, data } => encode_change(NOWHERE, Some(path), 0, 0, data),
             Self::Mkdir { path } | Self::Delete { path } | Self::Create { path } => {
                 encode_change(path, None, 0, 0, &[])
             }
@@ -187,6 +206,7 @@ impl FuseMessage {
     pub(crate) fn path(&self) -> &Bytes {
         match self {
             Self::Write { path, .. }
+            | Self::Save { path, .. }
             | Self::Mkdir { path }
             | Self::Delete { path }
             | Self::Rename { from: path, .. }
@@ -368,6 +388,14 @@ mod tests {
     }
 
     #[test]
+    fn save_is_write_to_nowhere() {
+        let (path, data) = ("f".into(), "xyz".into());
+        let save = FuseMessage::Save { path, data };
+        let wanted = change(3, 5, 2, b"../.\0f\0xyz");
+        assert_eq!((save.subtype(), save.encode()), (1, wanted));
+    }
+
+    #[test]
     fn payload_shares_received_buffer() {
         let bytes = change(3, 2, 0, b"a\0xyz");
         let range = bytes.as_ptr_range();
@@ -390,6 +418,7 @@ mod tests {
             data in prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from),
         ) {
             for message in [
+                FuseMessage::Save { path: path.clone(), data: data.clone() },
                 FuseMessage::Write { path: path.clone(), offset, truncate, data },
                 FuseMessage::Mkdir { path: path.clone() },
                 FuseMessage::Delete { path: path.clone() },

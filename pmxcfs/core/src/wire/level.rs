@@ -7,7 +7,7 @@
 //! A member's level shows in its claim. A legacy daemon makes no claims, and has no level.
 
 /// The level of this release. It adds two ways to know that nobody has worked since a record (`dcdb::commit::up_to_date`),
-/// which apply only if no member has level 2.
+/// and the operation that saves a file (`memdb::Op::Save`). These apply only if no member has level 2.
 pub(crate) const LEVEL: u8 = 3;
 
 /// The release with the level before, and so the oldest one that can share a cluster with this one.

@@ -236,11 +236,13 @@ impl Keeper {
             true => Kind::Creation,
             false => Kind::Version,
         };
+        // A file that was moved or saved here has its final name.
+        let is_placed = before.is_none_or(|it| it.inode != after.inode) && !is_blank(after);
         let data = after.data();
         let entry = entry_of(path, made, Event::Written { data, from }, kind);
         if ends_series {
             self.add(at, entry, now);
-        } else if is_first && change.moved.is_none() {
+        } else if is_first && !is_placed {
             self.new.insert(path.clone(), (at, entry));
         } else {
             self.offer(at, entry, now);
@@ -363,7 +365,7 @@ mod tests {
             edge::Log,
             recorder::Recorder,
         },
-        test_support::{create, delete, put, rename, stamp, touch},
+        test_support::{create, delete, put, rename, save, stamp, touch},
     };
     use pmxcfs_core::memdb::{Op, Tree};
 
@@ -452,6 +454,27 @@ mod tests {
             node.apply(&rename(tmp, "f"));
             assert_eq!(node.records(), format!("f={text}"));
         }
+    }
+
+    #[test]
+    fn save_is_recorded_like_its_steps() {
+        let edges = |is_one_change: bool| {
+            let mut node = Node::default();
+            // The last file is moved on at once, and its name was not a temporary one.
+            for (path, text) in [("f", "1"), ("f", "2"), ("f", "2"), ("f", ""), ("g", "3")] {
+                if is_one_change {
+                    node.apply(&save(path, text));
+                } else {
+                    node.write(&format!("{path}.tmp.10"), text);
+                    node.apply(&rename(&format!("{path}.tmp.10"), path));
+                }
+            }
+            node.apply(&rename("g", "h"));
+            let made = std::mem::take(&mut node.made);
+            node.published(Between::Changes(made));
+            format!("{:#?}", node.recorder().take_round())
+        };
+        assert_eq!(edges(true), edges(false));
     }
 
     #[test]

@@ -91,7 +91,9 @@ impl Recorder {
     }
 
     fn change(&mut self, tree: &mut Tree, made: &Made, steady: u64) {
-        let (since, root) = (tree.root().version, made.change.root);
+        let root = made.change.root;
+        // A save skips the versions of its temporary file, during which the old file was still there.
+        let since = tree.root().version.max(root.version.saturating_sub(1));
         let changes = redo(tree, &made.change);
         let after = advance(self.mark, &changes);
         // Programs can set the time of a file, which becomes that of the change.

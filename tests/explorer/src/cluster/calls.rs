@@ -85,10 +85,19 @@ impl Cluster {
         }
     }
 
+    /// Lets clients save as programs do whose temporary files are ordinary ones, in three changes.
+    #[must_use]
+    pub fn saving_in_steps(mut self) -> Self {
+        self.saves_in_steps = true;
+        self
+    }
+
     /// The client's next request, on a node that shows this tree.
-    fn next_request(&mut self, tree: &Tree) -> Option<Request> {
+    fn next_request(&mut self, tree: &Tree, takes_saves: bool) -> Option<Request> {
         let caller = self.caller.as_mut()?;
-        let request = caller.client.request(tree)?;
+        let request = caller
+            .client
+            .request(tree, takes_saves && !self.saves_in_steps)?;
         let mut change = None;
         if let Request::Change(op, _) = &request
             && let Some(object) = object_of(op).filter(|_| self.is_judged)
@@ -115,12 +124,16 @@ impl Cluster {
         let daemon = self.daemon(node);
         let daemon = daemon.filter(|it| !it.is_stalled && !it.delays_readers());
         let daemon = daemon.filter(|it| it.has_write_bits() || caller.client.is_at_lock());
+        let takes_saves = daemon
+            .and_then(|it| it.core.ours())
+            .is_some_and(Committer::takes_saves);
         let Some(tree) = daemon.map(|it| it.shown.clone()) else {
             return;
         };
-        if let (Some(request), Some(daemon)) =
-            (self.next_request(&tree), &mut self.hosts[node].daemon)
-        {
+        if let (Some(request), Some(daemon)) = (
+            self.next_request(&tree, takes_saves),
+            &mut self.hosts[node].daemon,
+        ) {
             daemon.core.handle_request(now, request);
             daemon.is_woken = true;
         }
@@ -192,8 +205,10 @@ impl Cluster {
             (Err(ProposeError::Busy), _) => {}
             (Err(_), _) => change.into_iter().for_each(|it| self.oracle.refuses(it)),
         }
-        // The mount repeats a write that was meant for a tree which has been replaced.
-        if answer != Err(ProposeError::Outdated)
+        // The mount repeats a write that was meant for a tree which has been replaced, and a save that a member does not know.
+        if answer == Err(OpError::Unsupported.into()) {
+            caller.client.repeat();
+        } else if answer != Err(ProposeError::Outdated)
             && let Some(call) = caller.client.answered(answer.is_ok())
         {
             let result = match &answer {
@@ -206,7 +221,7 @@ impl Cluster {
             self.calls.iter_mut().for_each(|calls| calls.push(line()));
         }
         let goes_on = match answer {
-            Ok(_) | Err(ProposeError::Outdated) => true,
+            Ok(_) | Err(ProposeError::Outdated | ProposeError::Op(OpError::Unsupported)) => true,
             Err(error) => was_at_lock && matches!(error, ProposeError::Op(_)),
         };
         self.unfinished_clients -= u32::from(goes_on && caller.client.is_done());
@@ -227,6 +242,10 @@ impl Cluster {
             self.hosts[node].has_lock = matches!(op, Op::Mkdir { .. });
         }
         self.oracle.meet(&self.peers(node));
+        if let Op::Save { .. } = op {
+            // On a C daemon, the creation and the write of the temporary file would have raised the version too.
+            (0..2).for_each(|_| self.oracle.acknowledges(node, None, false));
+        }
         self.oracle
             .acknowledges(node, change, self.has_majority(node));
         for member in self.members(node) {
@@ -314,7 +333,7 @@ impl Cluster {
         stamp: Stamp,
         mut storage: Option<&mut dyn Storage>,
     ) -> Verdict {
-        while let Some(request) = self.next_request(tree) {
+        while let Some(request) = self.next_request(tree, storage.is_some()) {
             // A C daemon passes it on; local mode does not.
             if storage.is_none() {
                 self.sent(node);

@@ -86,6 +86,8 @@ pub struct Cluster {
     pub(crate) overruled: Vec<usize>,
     /// See [`Self::patient`].
     is_patient: bool,
+    /// See [`Self::saving_in_steps`].
+    saves_in_steps: bool,
     /// Whether the oracle judges what readers see.
     is_judged: bool,
     /// Whether it prints what happens.
@@ -131,6 +133,7 @@ impl Cluster {
             calls: None,
             overruled: Vec::new(),
             is_patient: false,
+            saves_in_steps: false,
             is_judged: true,
             is_loud: false,
         };

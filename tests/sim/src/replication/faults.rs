@@ -290,7 +290,7 @@ impl World {
             let drawn = undoes.then(|| env.check.undone.draw(&mut env.rng, &tree));
             let op = match (&token, &drawn) {
                 (_, Some(drawn)) => drawn.op.clone(),
-                (Some(token), None) => workload::traced_file(token),
+                (Some(token), None) => workload::traced_file(token, true),
                 (None, None) => workload::change(&mut env.rng, node, env.options.nodes),
             };
             let stamp = Stamp {

@@ -52,11 +52,15 @@ impl Undone {
             Some(path) if rng.chance(400) => Op::Delete { path },
             Some(path) if rng.chance(250) => {
                 self.contents += 1;
-                Op::Write {
-                    path,
-                    offset: 0,
-                    data: format!("{:06}", self.contents).into(),
-                    truncate: true,
+                let data = format!("{:06}", self.contents).into();
+                match self.contents % 2 {
+                    0 => Op::Save { path, data },
+                    _ => Op::Write {
+                        path,
+                        offset: 0,
+                        data,
+                        truncate: true,
+                    },
                 }
             }
             _ => {

@@ -55,9 +55,15 @@ pub(crate) fn skeleton(nodes: usize) -> Vec<Op> {
     files.into_iter().chain(dirs).collect()
 }
 
-pub(super) fn traced_file(token: &[u8]) -> Op {
+/// Every second one is saved, if the node's daemon `takes_saves` at this moment.
+pub(super) fn traced_file(token: &[u8], takes_saves: bool) -> Op {
     let path = [TRACED.as_bytes(), b"/", token].concat().into();
-    Op::Create { path }
+    // Long enough to be sent in pieces, where those are tiny.
+    let data = Bytes::from_static(&[b's'; 40]);
+    match takes_saves && token.iter().fold(0, |all, byte| all ^ byte) % 2 == 0 {
+        true => Op::Save { path, data },
+        false => Op::Create { path },
+    }
 }
 
 pub(super) fn traced_line(token: &[u8]) -> Op {
@@ -141,7 +147,11 @@ pub(super) fn change(rng: &mut Rng, node: Node, nodes: usize) -> Op {
     let path = any_file(rng, nodes);
     match rng.below(20) {
         0..5 => Op::Create { path },
-        5..9 => Op::Write {
+        5 | 6 => Op::Save {
+            path,
+            data: data(rng, node),
+        },
+        7 | 8 => Op::Write {
             path,
             offset: 0,
             data: data(rng, node),

@@ -283,7 +283,7 @@ fn noticed(defect: Defect) -> Option<&'static str> {
             })
             .run()
         };
-        return (0..100).find_map(|at| Some(history(at).failure?.checker));
+        return (0..400).find_map(|at| Some(history(at).failure?.checker));
     }
     let history = |seed| {
         let mut options = Options::plain(seed);

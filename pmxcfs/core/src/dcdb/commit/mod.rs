@@ -423,6 +423,12 @@ impl Committer {
         }
     }
 
+    /// See [`Backend::takes_saves`](super::Backend::takes_saves).
+    #[must_use]
+    pub fn takes_saves(&self) -> bool {
+        self.member.dfsm.app().takes_saves()
+    }
+
     /// The nodes whose daemons are silent, and without which the others go on.
     #[must_use]
     pub fn left_out_nodes(&self) -> Vec<u32> {

@@ -278,10 +278,12 @@ impl Election {
     }
 
     pub(in crate::dcdb) fn session_members(&self) -> Members {
+        let has_level = |said: &Candidate| matches!(said, Candidate::Claim(it) if !it.knowledge.has_older_level);
         let mut members = Members {
             confirming: Vec::new(),
             legacy: Vec::new(),
             lacks_witness: self.lacks_witness(),
+            have_level: self.members.iter().all(|(_, said)| has_level(said)),
         };
         for (member, said) in &self.members {
             match said {

@@ -211,6 +211,7 @@ impl App for Participant {
         let is_atomic = |it: &Session| it.legacy().is_empty();
         self.replica
             .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
+        self.replica.set_takes_saves(self.takes_saves());
         let start = self.version();
         let before = self.tree().clone();
         let (route, count) = std::mem::take(&mut self.announced);

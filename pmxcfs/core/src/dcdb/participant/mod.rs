@@ -139,6 +139,11 @@ impl Participant {
         self.session.as_ref()
     }
 
+    /// See [`Session::takes_saves`]; false between sessions.
+    pub(super) fn takes_saves(&self) -> bool {
+        self.session().is_some_and(Session::takes_saves)
+    }
+
     pub(super) fn session_mut(&mut self) -> Option<&mut Session> {
         self.session.as_mut()
     }

@@ -117,6 +117,8 @@ pub(super) struct Session {
     /// The highest version that another member wants to be durable.
     wanted: TreeVersion,
     legacy: Vec<MemberId>,
+    /// See [`Members::have_level`].
+    has_level: bool,
     /// The version that legacy members are assumed to have stored.
     presumed: TreeVersion,
     /// The progress in this member's last note that the ring has delivered back to it.
@@ -166,6 +168,7 @@ impl Session {
             own,
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
             legacy,
+            has_level: members.have_level,
             reporting: BTreeSet::new(),
             wanted: TreeVersion::ZERO,
             presumed: TreeVersion::ZERO,
@@ -187,6 +190,7 @@ impl Session {
             confirming: self.peers.keys().copied().collect(),
             legacy: self.legacy.clone(),
             lacks_witness: false,
+            have_level: self.has_level,
         };
         let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
         let kind = match self.kind {
@@ -238,6 +242,11 @@ impl Session {
 
     pub(super) fn legacy(&self) -> &[MemberId] {
         &self.legacy
+    }
+
+    /// Whether all members know [`Op::Save`](crate::memdb::Op::Save).
+    pub(super) fn takes_saves(&self) -> bool {
+        self.has_level
     }
 
     /// Whether this is a member that has made a claim, and so confirms changes.

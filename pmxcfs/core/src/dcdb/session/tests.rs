@@ -13,6 +13,7 @@ fn session(confirming: &[u32], legacy: &[u32]) -> Session {
         confirming,
         legacy,
         lacks_witness: false,
+        have_level: false,
     };
     let votes = Votes((1..=5).map(|node| (node, 1)).collect());
     Session::new(SessionId(7), Term::FIRST.next(), member(1), members, votes)

@@ -59,7 +59,7 @@ impl Daemon {
             }
             Operation::Trace => {
                 let token = call.token.insert(env.check.token());
-                Request::Change(workload::traced_file(token), generation)
+                Request::Change(workload::traced_file(token, self.takes_saves()), generation)
             }
             // Next to daemons of the old protocol, appends may overwrite each other.
             Operation::Append if env.options.legacy > 0 => return false,
@@ -91,6 +91,11 @@ impl Daemon {
         self.calls.insert(self.tickets, call);
         self.has_input = true;
         true
+    }
+
+    /// Whether a mount would make a save one change now.
+    fn takes_saves(&self) -> bool {
+        matches!(&self.config, Engine::Current(it) if it.takes_saves())
     }
 
     /// The tree that readers get, if the mount has write bits.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use pmxcfs::{
     dcdb::{Effect, ProposeError, Replica, Storage as _, commit::Ticket, guard},
     dfsm::{Action, Dfsm, Mode},
-    memdb::{Op, Tree},
+    memdb::{Op, OpError, Tree},
     wire::MemberId,
 };
 
@@ -44,6 +44,7 @@ impl Legacy {
         let op = match op {
             _ if !replica.is_quorate() => Err(ProposeError::NoQuorum),
             _ if self.dfsm.mode() != Mode::Synced => Err(ProposeError::Busy),
+            Op::Save { .. } => Err(OpError::Unsupported.into()),
             op if is_checked => guard::checked(replica.tree(), op),
             op => Ok(op),
         };

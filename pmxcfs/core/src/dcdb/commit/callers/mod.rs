@@ -417,11 +417,14 @@ impl Callers {
             };
             return self.reply(proposal.who, Err(error), out);
         }
-        if member.dfsm.app().admission() == Admission::Postponed {
+        // No member has applied a save that one of them does not know. The next attempt decides what its caller gets.
+        if member.dfsm.app().admission() == Admission::Postponed
+            || result == Err(OpError::Unsupported)
+        {
             return self.park_before_unsent(proposal);
         }
         let mut unsynced_for = SYNCED_AFTER;
-        if sync_schedule::may_wait(proposal.op.path()) {
+        if matches!(proposal.op, Op::Save { .. }) || sync_schedule::may_wait(proposal.op.path()) {
             unsynced_for += SyncSchedule::LATEST;
         }
         self.delivered.push_back(Awaiting {

@@ -125,7 +125,7 @@ impl Sending<'_> {
 
     /// Takes the change to send next, with its position in the queue, where it is put back if it has to wait.
     ///
-    /// While a large file is sent in pieces, this picks the first short change that may overtake it. A save takes
+    /// While a large file is sent in pieces, this picks the first short change that may overtake it. An update takes
     /// several changes, and each would otherwise wait for a whole file.
     fn take_parked(&mut self, now: Now) -> Option<(usize, Proposal)> {
         if !self.pieces.is_under_way(now.at, Lane::Change) {
@@ -140,7 +140,7 @@ impl Sending<'_> {
         let parked = &self.callers.parked;
         let may_pass = |(at, proposal): (usize, &Proposal)| {
             matches!(proposal.who, Who::Caller(_))
-                && !matches!(&proposal.op, Op::Write { data, .. } if !self.pieces.is_short(data))
+                && !matches!(&proposal.op, Op::Write { data, .. } | Op::Save { data, .. } if !self.pieces.is_short(data))
                 && parked
                     .range(..at)
                     .all(|earlier| proposal.commutes_with(earlier))
@@ -158,7 +158,11 @@ impl Sending<'_> {
         send: Mcast<'_>,
     ) -> Result<Option<u64>, McastError> {
         let long_data = match message {
-            FuseMessage::Write { data, .. } if !self.pieces.is_short(data) => Some(data),
+            FuseMessage::Write { data, .. } | FuseMessage::Save { data, .. }
+                if !self.pieces.is_short(data) =>
+            {
+                Some(data)
+            }
             _ => None,
         };
         if let Some(data) = long_data {
@@ -223,6 +227,9 @@ impl Sending<'_> {
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {
         if let Who::Caller(_) = proposal.who {
             self.listing.admits(&proposal.op, self.member)?;
+        }
+        if matches!(proposal.op, Op::Save { .. }) && !self.member.dfsm.app().takes_saves() {
+            return Err(OpError::Unsupported.into());
         }
         let tree = self.member.tree();
         if proposal

@@ -24,6 +24,7 @@ mod resent;
 mod returns;
 mod review;
 mod running;
+mod saves;
 mod sick;
 mod skipped_rings;
 mod slow;
@@ -72,6 +73,8 @@ struct Node {
     is_too_old: bool,
     /// Whether it gets all claims with a level, and so plays a member that works with release 0.1.6.
     accepts_too_old: bool,
+    /// Whether all members get its claims as those of release 0.1.7.
+    has_older_level: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
@@ -112,6 +115,7 @@ impl Node {
             loses_hellos: false,
             is_too_old: false,
             accepts_too_old: false,
+            has_older_level: false,
             held: Vec::new(),
             was_writable: false,
             farewell: None,
@@ -365,7 +369,8 @@ impl Cluster {
                 }
                 let is_hello = message.len() == 35 && message[32] == 4;
                 if self.sending.is_ok() && !(node.loses_hellos && is_hello) {
-                    sent.push((member(node.id), message.clone()));
+                    let older = saves::with_older_level(message).filter(|_| node.has_older_level);
+                    sent.push((member(node.id), older.unwrap_or_else(|| message.clone())));
                 }
                 self.sending.clone()
             });

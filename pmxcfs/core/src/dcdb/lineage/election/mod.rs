@@ -60,6 +60,8 @@ pub(in crate::dcdb) struct Members {
     pub(in crate::dcdb) legacy: Vec<MemberId>,
     /// See [`Election::lacks_witness`].
     pub(in crate::dcdb) lacks_witness: bool,
+    /// Whether all have this release's [level](crate::wire::level).
+    pub(in crate::dcdb) have_level: bool,
 }
 
 /// Whether a tree is known to come from a majority without legacy members.
