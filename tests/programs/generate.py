@@ -11,7 +11,7 @@ from pathlib import Path
 
 from processes import Finding
 from program import Places, Program, eventually
-from steps import STEPS, end_process, open_file, write
+from steps import STEPS, end_process, open_file, save, write
 
 CALLS = 60
 
@@ -29,6 +29,10 @@ def run(program: Program) -> None:
             program.check_other_node()
         if len(program.log) >= CALLS:
             break
+    # A temporary file that is left behind reaches the other node only after a second.
+    while program.model.temporaries and rng.random() < 0.9:
+        save(program, rng.choice(processes))
+        program.check_other_node()
     while processes:
         end_process(program, rng.choice(processes))
         program.check_other_node()

@@ -108,6 +108,11 @@ class Model:
     # Whether a release, for which no call waits, may still make a change.
     has_late_changes: bool = False
 
+    @property
+    def temporaries(self) -> list[str]:
+        """The files that other nodes need not show yet ("Saving in one change")."""
+        return [it for it in self.names if ".tmp." in it]
+
     def holders(self, opened: Open) -> list[Process]:
         return [it for it in self.processes if opened in it.fds.values()]
 

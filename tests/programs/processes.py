@@ -142,7 +142,8 @@ class Processes:
         self.sides = Side(mount, 0), Side(local, os.O_DIRECT)
         # A process is not asked to wait for its children, and neither is this one.
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-        self.pidfds = {0: os.pidfd_open(self.spawn(0))}
+        self.pids = {0: self.spawn(0)}
+        self.pidfds = {0: os.pidfd_open(self.pids[0])}
 
     def spawn(self, number: int) -> int:
         return os.fork() or self.serve(self.channels[number][1])
@@ -178,7 +179,8 @@ class Processes:
         return on_mount, on_disk
 
     def fork(self, number: int, child: int) -> None:
-        self.pidfds[child] = os.pidfd_open(self.ask(number, "fork", (child,)).recv())
+        self.pids[child] = self.ask(number, "fork", (child,)).recv()
+        self.pidfds[child] = os.pidfd_open(self.pids[child])
 
     def exit(self, number: int) -> None:
         self.ask(number, "exit", ())

@@ -83,10 +83,12 @@ class Program:
     def check_other_node(self) -> None:
         if not self.other:
             return
-        names = sorted(os.listdir(self.other))
-        if names != sorted(self.model.names):
-            raise Finding(f"the other node lists {difference(names, sorted(self.model.names))}")
-        for name, file in self.model.names.items():
+        names = sorted(set(os.listdir(self.other)) - set(self.model.temporaries))
+        wanted = sorted(set(self.model.names) - set(self.model.temporaries))
+        if names != wanted:
+            raise Finding(f"the other node lists {difference(names, wanted)}")
+        for name in wanted:
+            file = self.model.names[name]
             if not file.has_stores:
                 self.check_state(self.other / name, file)
 
@@ -106,6 +108,8 @@ class Program:
         """Once all processes have ended, both nodes must show each file as the local disk has it."""
         for root in filter(None, [self.mount, self.other]):
             for name, file in self.model.names.items():
+                if not (root / name).exists():
+                    raise Finding(f"{root / name} is missing in the end")
                 found = (root / name).read_bytes()
                 if found != file.states[-1]:
                     raise Finding(f"{root / name} ends with {difference(found, file.states[-1])}")

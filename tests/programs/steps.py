@@ -52,6 +52,10 @@ def some_size(program: Program) -> int:
     return rng.choice([rng.randrange(20), rng.randrange(200), near_page, rng.randrange(3 * PAGE)])
 
 
+def some_name(program: Program) -> str:
+    return program.random.choice(NAMES + 2 * program.model.temporaries)
+
+
 def some_data(program: Program, size: int) -> bytes:
     """Bytes that show which call has written them."""
     return (f"{len(program.log)}.".encode() * size)[:size]
@@ -59,8 +63,8 @@ def some_data(program: Program, size: int) -> bytes:
 
 @step(12)
 def open_file(program: Program, process: Process) -> None:
-    rng, model, slot = program.random, program.model, new_slot(program)
-    name, flags = rng.choice(NAMES), rng.choice([os.O_RDONLY, *[os.O_WRONLY, os.O_RDWR] * 2])
+    rng = program.random
+    name, flags = some_name(program), rng.choice([os.O_RDONLY, *[os.O_WRONLY, os.O_RDWR] * 2])
     for flag, chance in [
         (os.O_CREAT, 0.8),
         (os.O_APPEND, 0.35),
@@ -71,6 +75,18 @@ def open_file(program: Program, process: Process) -> None:
         (os.O_DIRECT, 0.05),
     ]:
         flags |= flag if rng.random() < chance else 0
+    open_as(program, process, name, flags)
+
+
+@step(4)
+def open_temporary(program: Program, process: Process) -> None:
+    rng, pid = program.random, program.processes.pids[process.number]
+    flags = rng.choice([os.O_WRONLY, os.O_RDWR, os.O_WRONLY | os.O_APPEND])
+    open_as(program, process, f"{rng.choice(NAMES)}.tmp.{pid}", flags | os.O_CREAT | os.O_EXCL)
+
+
+def open_as(program: Program, process: Process, name: str, flags: int) -> None:
+    model, slot = program.model, new_slot(program)
     if len(process.fds) >= DESCRIPTORS_MAX or not program.call(process, "open", slot, name, flags):
         return
     if name not in model.names:
@@ -98,7 +114,7 @@ def write(program: Program, process: Process, slot: int) -> None:
     if opened.appends and not opened.is_cut_at_pages:
         file.has_stores = False
         changes = program.changes() - before
-        if changes > 1 and not program.model.has_late_changes:
+        if changes > 1 and not (program.model.has_late_changes or program.model.temporaries):
             raise Finding(f"the append has taken {changes} changes")
 
 
@@ -226,14 +242,14 @@ def use_mapping(program: Program, process: Process) -> None:
 
 @step(6)
 def look(program: Program, process: Process) -> None:
-    name = program.random.choice(NAMES)
+    name = some_name(program)
     call, args = program.random.choice([("cat", [name])] * 3 + [("stat", [name]), ("names", [])])
     program.call(process, call, *args)
 
 
 @step(2)
 def truncate(program: Program, process: Process) -> None:
-    name = program.random.choice(NAMES)
+    name = some_name(program)
     if program.call(process, "truncate", name, program.random.choice([0, some_size(program)])):
         file = program.model.names[name]
         file.has_published(file.note_write())
@@ -241,7 +257,18 @@ def truncate(program: Program, process: Process) -> None:
 
 @step(2)
 def rename(program: Program, process: Process) -> None:
-    names, (old, new) = program.model.names, program.random.choices(NAMES, k=2)
+    rename_to(program, process, some_name(program), some_name(program))
+
+
+@step(4)
+def save(program: Program, process: Process) -> None:
+    if program.model.temporaries:
+        name = program.random.choice(program.model.temporaries)
+        rename_to(program, process, name, name.split(".tmp.")[0])
+
+
+def rename_to(program: Program, process: Process, old: str, new: str) -> None:
+    names = program.model.names
     if program.call(process, "rename", old, new) and old != new:
         file = names[new] = names.pop(old)
         file.has_published(file.latest)
@@ -249,6 +276,6 @@ def rename(program: Program, process: Process) -> None:
 
 @step(1)
 def unlink(program: Program, process: Process) -> None:
-    name = program.random.choice(NAMES)
+    name = some_name(program)
     if program.call(process, "unlink", name):
         del program.model.names[name]

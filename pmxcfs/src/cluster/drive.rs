@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{MutexGuard, mpsc},
+    sync::{MutexGuard, atomic::Ordering, mpsc},
     time::Instant,
 };
 
@@ -126,6 +126,8 @@ impl Shared {
         METRICS
             .database_queue
             .set(usize::try_from(core.committer.unstored()).unwrap_or(0));
+        self.takes_saves
+            .store(core.committer.takes_saves(), Ordering::Relaxed);
         self.show_access(core.committer.writable(), core.committer.is_quorate());
         if core.is_stopping {
             self.changed.notify_all();

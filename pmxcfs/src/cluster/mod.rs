@@ -51,7 +51,11 @@ mod workers;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak, mpsc},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread::JoinHandle,
 };
 
@@ -69,7 +73,7 @@ use pmxcfs_core::{
     },
     group::{Group, Sender},
     memdb::{Op, OpError, Tree},
-    wire::note::Mark,
+    wire::{fuse_msg::NOWHERE, note::Mark},
 };
 
 pub(crate) use self::abandoned::abandoned_at_boot;
@@ -113,6 +117,8 @@ struct Shared {
     changed: Condvar,
     published: Published,
     writable: RwLock<Result<(), ProposeError>>,
+    /// See [`Backend::takes_saves`].
+    takes_saves: AtomicBool,
     freshness: Freshness,
     sender: Sender,
     sockets: Sockets,
@@ -173,9 +179,9 @@ impl Shared {
         self.request(ask, author, Box::new(Caller::keep(done)));
     }
 
-    /// Has a change ordered that fails on every member, of whatever release, since no directory can be named `..`.
+    /// Has a change ordered that fails on every member, of whatever release.
     fn order_nothing(&self, done: Done) {
-        let (path, mtime) = (Bytes::from_static(b"../."), 0);
+        let (path, mtime) = (Bytes::from_static(NOWHERE), 0);
         let ask = |committer: &mut Committer, now, ticket| {
             committer.handle_change(now, ticket, Op::Mtime { path, mtime }, Mark::None, 0);
         };
@@ -210,9 +216,8 @@ impl ClusterDb {
         let (shown_file, shown) = opened.transpose()?.unzip();
         let shown = shown.flatten().inspect(|it| tree.continue_counters(it));
         let group = CorosyncGroup::new();
-        let sender = group.sender();
-        let wake = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
-        let wake = Arc::new(wake);
+        let flags = EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC;
+        let wake = Arc::new(EventFd::from_flags(flags)?);
         status.connect(Arc::clone(&wake));
         let rows = storage.ledger().map_err(io::Error::other)?;
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
@@ -240,8 +245,9 @@ impl ClusterDb {
             changed: Condvar::new(),
             published: Published::new(shown.unwrap_or(tree)),
             writable: RwLock::new(Err(ProposeError::NoQuorum)),
+            takes_saves: AtomicBool::new(false),
             freshness: Freshness::new(now.at),
-            sender,
+            sender: group.sender(),
             sockets,
             secret,
             status,
@@ -333,6 +339,10 @@ impl Backend for ClusterDb {
 
     fn check_room(&self, len: u64) -> Result<(), ProposeError> {
         Ok(self.shared.syncer.check_room(len)?)
+    }
+
+    fn takes_saves(&self) -> bool {
+        self.shared.takes_saves.load(Ordering::Relaxed)
     }
 
     fn propose(&self, op: Op) -> Result<u32, ProposeError> {

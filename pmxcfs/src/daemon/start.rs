@@ -319,6 +319,7 @@ fn stop(
     if let Some(service) = service {
         service.stop();
     }
+    session.publish_temporaries();
     database.refuse();
     session.unmount();
     database.stop();

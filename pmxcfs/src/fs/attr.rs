@@ -408,7 +408,7 @@ impl Fs {
     }
 
     fn set_mtime(
-        &self,
+        self: &Arc<Self>,
         node: Node,
         now: &Attr,
         mtime: u32,
@@ -437,7 +437,7 @@ impl Fs {
         if is_lock && wants_release {
             self.backend.request_unlock(&path)?;
         }
-        self.backend.propose(Op::Mtime { path, mtime })?;
+        self.wait_for(|done| self.submit(Op::Mtime { path, mtime }, done))?;
         Ok(())
     }
 
@@ -482,10 +482,9 @@ impl Fs {
                 data: Bytes::new(),
                 truncate: true,
             };
-            self.keep_rules_before(&op);
-            self.backend.propose(op)?;
+            self.wait_for(|done| self.submit(op, done))?;
         } else if entry.mtime != mtime {
-            self.backend.propose(Op::Mtime { path, mtime })?;
+            self.wait_for(|done| self.submit(Op::Mtime { path, mtime }, done))?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
 //! Creates, moves and removes entries. Each change is one operation that is replicated immediately,
-//! since it may decide a race between nodes. Nothing blocks here: the result is passed to a
+//! since it may decide a race between nodes; `save` has the exception. The result is passed to a
 //! callback.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 use pmxcfs_core::{
-    dcdb::ProposeError,
+    dcdb::{Done, ProposeError, wait_for},
     memdb::{Inode, Op, Tree},
 };
 
@@ -80,7 +80,13 @@ impl Fs {
     /// The file of a rename, if it has writes to publish first. Those that were made private must not be published under
     /// a name with another mode than the new one.
     fn unpublished(&self, rename: &Rename) -> Option<Arc<OpenFile>> {
-        self.open.find(Inode(rename.ino - 1)).filter(|file| {
+        // By its path, since a temporary file can get another inode at any time.
+        let without_observer = self.known();
+        let file = self
+            .open
+            .find(self.snapshot().find(rename.op.path())?.inode);
+        drop(without_observer);
+        file.filter(|file| {
             let state = file.state();
             let is_private = state.draft.as_ref().is_some_and(|it| it.left.is_some());
             state.is_dirty() && !(is_private && rename.mode_changes)
@@ -102,7 +108,6 @@ impl Fs {
             Ok(rename) => rename,
             Err(error) => return done(Err(error)),
         };
-        self.keep_rules_before(&op);
         let changing = dirs.map(|dir| self.changing.enter(dir));
         let fs = Arc::clone(self);
         let answer = move |result: Result<u32, ProposeError>| {
@@ -116,7 +121,20 @@ impl Fs {
             drop(changing);
             done(result.map(drop).map_err(FsError::from));
         };
-        self.backend.submit(op, Box::new(answer));
+        self.submit(op, Box::new(answer));
+    }
+
+    /// Submits an operation on entries that exist, and so may be temporary files.
+    pub(super) fn submit(self: &Arc<Self>, op: Op, done: Done) {
+        self.route(op, |backend, op, done| backend.submit(op, done), done);
+    }
+
+    /// Starts changes, and blocks until it has their result.
+    pub(super) fn wait_for(&self, start: impl FnOnce(Done)) -> Result<u32, ProposeError> {
+        wait_for(|done| {
+            start(done);
+            self.commit_submitted();
+        })
     }
 
     /// A directory may have been renamed although the kernel is told otherwise.
@@ -192,9 +210,7 @@ impl Fs {
             drop(changing);
             done(result.map(drop).map_err(FsError::from));
         };
-        let op = Op::Delete { path };
-        self.keep_rules_before(&op);
-        self.backend.submit(op, Box::new(answer));
+        self.submit(Op::Delete { path }, Box::new(answer));
     }
 }
 

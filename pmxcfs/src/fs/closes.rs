@@ -34,7 +34,7 @@ impl Fs {
         let Handle::File(file) = self.open.get(handle)? else {
             return Ok(None);
         };
-        let ino = self.known().numbers.of(file.file.inode);
+        let ino = self.known().numbers.of(file.file.inode());
         let state = file.file.state();
         state.check_whole(handle)?;
         let used = state.handles.get(&handle);
@@ -122,7 +122,8 @@ impl Fs {
     pub(crate) fn fsync(self: &Arc<Self>, handle: u64) -> Result<(), FsError> {
         match self.open.get(handle)? {
             Handle::File(it) => {
-                self.publish(it.file, Occasion::Sync(handle))?;
+                self.publish(Arc::clone(&it.file), Occasion::Sync(handle))?;
+                self.publish_temporary(&it.file)?;
                 self.sync()
             }
             Handle::Virtual(..) | Handle::Directory(_) => Ok(()),
@@ -151,7 +152,7 @@ impl Fs {
     }
 
     fn report_lost(&self, handle: &FileHandle, error: &FsError) {
-        let path = Self::live_entry(&self.snapshot(), handle.file.inode).map(|(path, _)| path);
+        let path = Self::live_entry(&self.snapshot(), handle.file.inode()).map(|(path, _)| path);
         let path = path.unwrap_or_else(|| Bytes::copy_from_slice(&handle.file.state().entry.name));
         self.status.report_lost_write(&format!(
             "writes to '{}' could not be published after its last close; look at it and write it \

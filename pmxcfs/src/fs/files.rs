@@ -195,7 +195,10 @@ impl Fs {
             drop(changing);
             done(opened);
         };
-        self.backend.submit(Op::Create { path }, Box::new(answer));
+        match request.has(libc::O_EXCL) && self.create_temporary(&path, request.pid) {
+            true => answer(Ok(0)),
+            false => self.backend.submit(Op::Create { path }, Box::new(answer)),
+        }
     }
 
     /// The path of the file, if it must be created first.
@@ -286,7 +289,9 @@ impl Fs {
             return Ok(slice(&old.latest().data(), offset, size));
         }
         // The pages of an inode that has passed to another entry are those of that entry.
-        if let Some(it) = known.get(file.ino).filter(|it| it.inode != file.file.inode)
+        if let Some(it) = known
+            .get(file.ino)
+            .filter(|it| it.inode != file.file.inode())
             && file.reads_pages
             && let Some(entry) = self.snapshot().get(it.inode)
         {

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use pmxcfs_client::clock;
 use pmxcfs_core::{
-    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT},
+    dcdb::{Backend, Done, ProposeError, commit::PROPOSE_LIMIT},
     layout::CONF,
     memdb::{Content, Op, OpError, Tree},
 };
@@ -219,23 +219,23 @@ impl Fs {
         let differs = state.rebuild();
         drop(state);
         if differs {
-            self.pages_are_stale(&mut self.known(), file.inode);
+            self.pages_are_stale(&mut self.known(), file.inode());
         }
     }
 
-    fn send(&self, request: Request, done: Done) {
+    fn send(self: &Arc<Self>, request: Request, done: Done) {
         let Planned { seen, op, kind } = match request {
             Request::Write(planned) => planned,
-            Request::Time(op) => return self.backend.submit(op, done),
+            Request::Time(op) => return self.submit(op, done),
         };
-        self.keep_rules_before(&op);
-        match kind {
-            WriteKind::Own => self.backend.submit_for(&seen, op, done),
-            WriteKind::Append => self.backend.append(&seen, op, done),
+        let send = move |backend: &dyn Backend, op: Op, done| match kind {
+            WriteKind::Own => backend.submit_for(&seen, op, done),
+            WriteKind::Append => backend.append(&seen, op, done),
             // A second attempt would check the configuration on a thread that must not wait for a name server.
-            WriteKind::Edit if op.path() == CONF => self.backend.submit_for(&seen, op, done),
-            WriteKind::Edit => self.backend.edit(&seen, op, done),
-        }
+            WriteKind::Edit if op.path() == CONF => backend.submit_for(&seen, op, done),
+            WriteKind::Edit => backend.edit(&seen, op, done),
+        };
+        self.route(op, send, done);
     }
 
     /// Path and operation to propose, if any, or the final result.
@@ -246,9 +246,9 @@ impl Fs {
     ) -> ControlFlow<Result<(), FsError>, (Bytes, Option<Planned>)> {
         let (pending, attempts) = (&steps.pending, &steps.attempts);
         let without_observer = self.known();
-        let (tree, gone) = (self.snapshot(), file.state().gone);
+        let (tree, inode, gone) = (self.snapshot(), file.inode(), file.state().gone);
         drop(without_observer);
-        let live = Self::live_entry(&tree, file.inode);
+        let live = Self::live_entry(&tree, inode);
         let Some((path, entry)) = live.filter(|_| gone.is_none()) else {
             return ControlFlow::Break(match gone {
                 Some(RemovedBy::ThisNode) => Ok(()),
@@ -367,7 +367,7 @@ impl Flush {
         self.fs.rebuild(&self.file, state);
         if is_unexpected {
             let fs = &self.fs;
-            fs.pages_are_stale(&mut fs.known(), self.file.inode);
+            fs.pages_are_stale(&mut fs.known(), self.file.inode());
         }
         drop(self.publication);
         (self.done)(result);

@@ -35,6 +35,7 @@ use super::{
     ino_of,
     numbers::{Answered, Numbers},
     open::{FileHandle, OpenFile, can_write},
+    temporary::Temporaries,
 };
 
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.
@@ -194,6 +195,7 @@ pub(super) struct Known {
     sent_back: BTreeMap<u32, u64>,
     /// By the inode of their directory.
     pub(super) gone: BTreeMap<u64, GoneNames>,
+    pub(super) temporaries: Temporaries,
 }
 
 impl Known {
@@ -421,6 +423,16 @@ impl Known {
             if let Some(other) = self.current.insert(heir, ino) {
                 self.share_inode(other);
             }
+        }
+    }
+
+    /// An entry has got another inode in the tree. For the kernel and for programs, it stays the same file.
+    pub(super) fn rebind(&mut self, old: Inode, new: Inode) {
+        self.numbers.pass_on(old, new);
+        for ino in self.all_of(old) {
+            self.unlist(ino);
+            self.pass_on(ino, new);
+            self.drop_attributes(ino);
         }
     }
 

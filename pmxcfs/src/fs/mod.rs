@@ -8,6 +8,7 @@
 //! * reads use a published snapshot and never wait for a change;
 //! * an appending write is one operation, which is applied when it returns (`write`, `pages`). Other writes are published
 //!   with one operation per close or fsync (`flush`);
+//! * a program's own temporary file stays on this node until it is renamed, so that its save is one operation (`save`);
 //! * the writes to a file take effect in the order in which they were made, through whichever handles (`unpublished`);
 //! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
 //!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
@@ -58,6 +59,8 @@ mod open;
 mod pages;
 mod pending_writes;
 mod redirection;
+mod save;
+mod temporary;
 pub mod testing;
 mod unpublished;
 mod virt;
@@ -128,10 +131,12 @@ pub struct Fs {
     known: Mutex<known::Known>,
     /// Signalled when the last reader of an old version has closed it.
     closed: Condvar,
+    /// Signalled for those who wait for the first temporary file, or for the end of the last.
+    temporaries_changed: Condvar,
     gone_names: Arc<InvalidationQueue>,
     /// Signalled when the last of those in a directory has been invalidated.
     names_dropped: Condvar,
-    /// The last tree that the observer has dealt with.
+    /// The last tree that the observer has dealt with, and the temporary files of this node.
     shown: RwLock<Arc<Tree>>,
     is_standalone: bool,
     is_in_local_mode: bool,
@@ -176,6 +181,7 @@ impl Fs {
             changing: change::Changing::default(),
             known: Mutex::default(),
             closed: Condvar::new(),
+            temporaries_changed: Condvar::new(),
             gone_names: Arc::default(),
             names_dropped: Condvar::new(),
             is_standalone: false,
@@ -234,7 +240,7 @@ impl Fs {
         &self.invalidations
     }
 
-    /// The last published tree that every access to the mount sees.
+    /// The last published tree that every access to the mount sees, with the temporary files of this node.
     #[must_use]
     pub(crate) fn snapshot(&self) -> Arc<Tree> {
         Arc::clone(&self.shown.read().unpoisoned())
@@ -259,6 +265,7 @@ impl Fs {
 
     fn show(&self, known: &mut known::Known, tree: Arc<Tree>) {
         self.follow_rules(known, &tree);
+        let tree = self.with_temporaries(known, tree);
         let mut shown = self.shown.write().unpoisoned();
         let _freed_without_lock = std::mem::replace(&mut *shown, tree);
         drop(shown);

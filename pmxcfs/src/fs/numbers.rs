@@ -2,7 +2,8 @@
 //!
 //! A program that keeps a file open, such as nginx or `tail -F`, compares the number that it saw at the open with that of
 //! the name. So when a descriptor is left behind with old content, or broken by a restart, the entry gets a number that nothing has had. It keeps
-//! that while it is in the tree, since a way back would look like one more change.
+//! that while it is in the tree, since a way back would look like one more change. A temporary file has such a
+//! number too, since it has no inode in the tree yet, and keeps it when it is renamed (`save`).
 //!
 //! All other entries show [`ino_of`]: `cp` and editors refuse a file whose number changes while they open it, and
 //! `pmxcfs lock` and `pmxcfs rollout` take the number of a directory or a new file for the version that has created it.
@@ -32,11 +33,23 @@ impl Numbers {
         self.renewed.get(&inode).copied().unwrap_or(ino_of(inode))
     }
 
-    /// Gives an entry a new number. It counts the time since the boot, so no earlier daemon has used it either.
-    pub(super) fn renew(&mut self, inode: Inode) {
+    /// A number that nothing has had. It counts the time since the boot, so no earlier daemon has used it either.
+    pub(super) fn fresh(&mut self) -> u64 {
         let micros = u64::try_from(clock::since_boot().as_micros()).unwrap_or_default();
         self.last = (FIRST_NEW + micros).max(self.last + 1);
-        self.renewed.insert(inode, self.last);
+        self.last
+    }
+
+    /// Gives an entry a new number.
+    pub(super) fn renew(&mut self, inode: Inode) {
+        let number = self.fresh();
+        self.renewed.insert(inode, number);
+    }
+
+    /// Gives an entry the number of another, which it replaces.
+    pub(super) fn pass_on(&mut self, old: Inode, new: Inode) {
+        let number = self.renewed.remove(&old).unwrap_or(ino_of(old));
+        self.renewed.insert(new, number);
     }
 
     pub(super) fn remove(&mut self, inode: Inode) {

@@ -69,6 +69,22 @@ impl Fs {
         }
     }
 
+    /// Follows a change of a temporary file, which is in no published tree. The caller shows the result.
+    pub(super) fn follow_temporary(&self, known: &mut Known, change: Change, own: bool) {
+        let (tree, author) = (&self.snapshot(), None);
+        let applied = Applied {
+            change,
+            own,
+            author,
+        };
+        Follower {
+            fs: self,
+            known,
+            tree,
+        }
+        .change(&Before::new(tree), &applied);
+    }
+
     /// Has the name of an entry dropped; `old` is a tree that has it.
     pub(super) fn queue_name(&self, entry: &TreeEntry, old: &Arc<Tree>) {
         let (dir, name) = (ino_of(entry.parent), Arc::clone(&entry.name));
@@ -131,6 +147,9 @@ impl Follower<'_> {
         }
         if let Some(new) = &change.upsert {
             let old = before.get(new.inode);
+            if own && old.is_none_or(|old| !same_name(old, new)) {
+                self.fs.note_arrival(self.known, new);
+            }
             match old {
                 Some(old) if own => self.changed_here(old, new),
                 Some(old) => self.changed_elsewhere(old, new),
@@ -147,7 +166,7 @@ impl Follower<'_> {
     fn replacement(&mut self, tree: &Tree) {
         let reused = reused(self.tree, tree);
         let mut inodes = self.known.entries();
-        inodes.extend(self.fs.open.all().iter().map(|open| open.inode));
+        inodes.extend(self.fs.open.all().iter().map(|open| open.inode()));
         let mut heirs = Vec::new();
         for inode in inodes {
             let Some(old) = self.tree.get(inode) else {

@@ -325,7 +325,8 @@ struct Publishing {
 /// A file that a process on this node has open.
 #[derive(Debug)]
 pub(super) struct OpenFile {
-    pub(super) inode: Inode,
+    /// Changes only under the lock under which trees are shown, when a temporary file gets into the tree.
+    inode: AtomicU64,
     publishing: Mutex<Publishing>,
     published: Condvar,
     state: Mutex<State>,
@@ -337,7 +338,7 @@ impl OpenFile {
     fn new(entry: &Arc<TreeEntry>, claimed: Arc<AtomicU64>) -> Self {
         Self {
             claimed,
-            inode: entry.inode,
+            inode: AtomicU64::new(entry.inode.0),
             publishing: Mutex::default(),
             published: Condvar::new(),
             state: Mutex::new(State {
@@ -352,6 +353,10 @@ impl OpenFile {
                 claimed: 0,
             }),
         }
+    }
+
+    pub(super) fn inode(&self) -> Inode {
+        Inode(self.inode.load(Ordering::Relaxed))
     }
 
     pub(super) fn state(&self) -> StateGuard<'_> {
@@ -551,7 +556,17 @@ impl OpenFiles {
 
     /// The inode of an open file now belongs to another file.
     pub(super) fn detach(&self, file: &Arc<OpenFile>) {
-        self.by_inode().remove(&file.inode);
+        self.by_inode().remove(&file.inode());
+    }
+
+    /// The file of an inode continues as another entry, with the same content.
+    pub(super) fn rebind(&self, old: Inode, new: &Arc<TreeEntry>) {
+        let mut by_inode = self.by_inode();
+        if let Some(file) = by_inode.remove(&old) {
+            file.inode.store(new.inode.0, Ordering::Relaxed);
+            file.state().entry = Arc::clone(new);
+            by_inode.insert(new.inode, file);
+        }
     }
 
     /// The handles that were opened through an inode of the kernel.
@@ -607,7 +622,7 @@ impl OpenFiles {
         state.handles.remove(&handle);
         let is_last = state.handles.is_empty();
         if is_last
-            && let Entry::Occupied(found) = by_inode.entry(closed.file.inode)
+            && let Entry::Occupied(found) = by_inode.entry(closed.file.inode())
             && Arc::ptr_eq(found.get(), &closed.file)
         {
             found.remove();

@@ -25,6 +25,7 @@ use super::{ChangeDone, FsError};
 #[derive(Debug, Default)]
 struct Orders {
     refuse: Option<ProposeError>,
+    has_older_member: bool,
     fail_next: VecDeque<ProposeError>,
     fail_second: Option<ProposeError>,
     blocked: bool,
@@ -99,6 +100,12 @@ impl MemBackend {
         for observer in self.observers() {
             observer.writability_changed();
         }
+    }
+
+    /// Lets a member join that does not know [`Op::Save`].
+    #[cfg(test)]
+    pub(crate) fn add_older_member(&self) {
+        lock(&self.orders).has_older_member = true;
     }
 
     /// Makes the next change fail.
@@ -252,6 +259,9 @@ impl MemBackend {
 
     fn propose_at(&self, op: Op, place: Place) -> Result<u32, ProposeError> {
         self.writable()?;
+        if matches!(op, Op::Save { .. }) && !self.takes_saves() {
+            return Err(OpError::Unsupported.into());
+        }
         self.pass_gate()?;
         lock(&self.log).push(op.clone());
         let op = guard::checked(&self.snapshot(), op)?;
@@ -376,6 +386,10 @@ impl Backend for MemBackend {
 
     fn writable(&self) -> Result<(), ProposeError> {
         lock(&self.orders).refuse.clone().map_or(Ok(()), Err)
+    }
+
+    fn takes_saves(&self) -> bool {
+        !lock(&self.orders).has_older_member
     }
 
     fn propose(&self, op: Op) -> Result<u32, ProposeError> {

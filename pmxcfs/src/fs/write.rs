@@ -131,7 +131,7 @@ impl Fs {
         drop(state);
         if offset != asked {
             // The kernel has taken the end of the file to be elsewhere.
-            self.pages_are_stale(&mut self.known(), handle.file.inode);
+            self.pages_are_stale(&mut self.known(), handle.file.inode());
         }
         let occasion = None;
         Ok(awaits_round.then_some(Awaited { handle, occasion }))

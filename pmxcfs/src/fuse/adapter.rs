@@ -185,9 +185,14 @@ impl Adapter {
     }
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
-        match self.copies.is_last(&self.fs, handle, pid) {
-            Ok(true) => self.fs.note_closed(handle),
-            result => return reply::empty(reply, result.map(drop)),
+        // No other node can see half of a temporary file, so any close will do for it.
+        if self.fs.is_temporary(handle) {
+            self.fs.note_flush(handle, pid);
+        } else {
+            match self.copies.is_last(&self.fs, handle, pid) {
+                Ok(true) => self.fs.note_closed(handle),
+                result => return reply::empty(reply, result.map(drop)),
+            }
         }
         let done = self.changed(reply);
         self.blocking.run_any(self.fs.flush_then(handle, done));

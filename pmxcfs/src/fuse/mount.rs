@@ -133,11 +133,14 @@ pub struct Session {
     mountpoint: PathBuf,
     /// Device number in the mount table, `major:minor`.
     device: String,
+    fs: Arc<Fs>,
     life: Arc<Life>,
     blocking: Blocking,
     invalidator: Invalidator,
     workers: Option<JoinHandle<()>>,
     watcher: Option<JoinHandle<()>>,
+    /// Publishes the temporary files that are not renamed in time.
+    expiry: Option<JoinHandle<()>>,
     stop_watching: Arc<EventFd>,
     abort: Option<AbortOnDeath>,
 }
@@ -229,6 +232,12 @@ impl Session {
         *self.life.lock() == Phase::Ended
     }
 
+    /// Publishes the temporary files that only this node has, and waits briefly for that. For a daemon that is about to
+    /// reject all changes.
+    pub(crate) fn publish_temporaries(&self) {
+        self.fs.end_temporaries(ANSWER_GRACE);
+    }
+
     /// Unmounts even while the file system is in use, and stops all threads.
     ///
     /// Waits briefly for changes in progress. Unpublished writes to open files are lost, and the
@@ -247,6 +256,7 @@ impl Session {
                 *phase = Phase::Stopping;
             }
         }
+        self.fs.end_temporaries(Duration::ZERO);
         if !self.blocking.wait_idle(ANSWER_GRACE) {
             tracing::warn!("changes are still under way at the end");
         }
@@ -276,7 +286,10 @@ impl Session {
             return;
         }
         self.invalidator.stop();
-        for thread in [Some(workers), self.watcher.take()].into_iter().flatten() {
+        for thread in [Some(workers), self.watcher.take(), self.expiry.take()]
+            .into_iter()
+            .flatten()
+        {
             if thread.join().is_err() {
                 tracing::error!("a thread of the mount panicked");
             }
@@ -350,14 +363,18 @@ fn serve(
     let mut session = Session {
         mountpoint: mountpoint.to_path_buf(),
         device: mount.device,
+        fs: Arc::clone(&fs),
         life,
         blocking,
         invalidator,
         workers: Some(workers),
         watcher: None,
+        expiry: None,
         stop_watching,
         abort: None,
     };
+    let expiry = thread::Builder::new().name("pmxcfs-expiry".to_owned());
+    session.expiry = Some(expiry.spawn(move || fs.expire_temporaries())?);
     session.watcher = Some(watch_mounts(&session, on_unmount)?);
     Ok(session)
 }

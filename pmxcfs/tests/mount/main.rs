@@ -10,6 +10,7 @@ mod callers;
 mod common;
 mod cost;
 mod programs;
+mod saves;
 mod shells;
 mod tools;
 

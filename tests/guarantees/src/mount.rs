@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{panic, thread};
 
 use libc::{EBUSY, ECONNABORTED, EEXIST, ENOENT, ENOTCONN};
 
@@ -233,12 +234,11 @@ fn write(
 }
 
 fn replace(path: &Path, number: u32, text: &str, sync: bool, seen: &mut Seen) -> Answer {
-    let temporary = path.with_extension(format!("tmp.{number}"));
-    match write(
+    let mut through = |temporary: PathBuf, syncs_file| match write(
         File::options().create_new(true),
         &temporary,
         text,
-        sync,
+        syncs_file,
         seen,
     ) {
         Answer::Unknown(errno) | Answer::Failed(errno) => Answer::Failed(errno),
@@ -246,7 +246,20 @@ fn replace(path: &Path, number: u32, text: &str, sync: bool, seen: &mut Seen) ->
             Answer::Present(_) => Answer::Failed(ENOENT),
             answer => answer,
         },
+    };
+    // Most are saves in one change, which the sync of the directory alone has to make durable. Each gets a new thread, so
+    // that the file which a fault has left behind is not in the way of the next one.
+    if !number.is_multiple_of(4) {
+        let save = || through(files::own_temporary(path), false);
+        let answer = thread::scope(|scope| scope.spawn(save).join());
+        match answer.unwrap_or_else(|cause| panic::resume_unwind(cause)) {
+            // A thread on another node has had the same ID.
+            Answer::Failed(EEXIST) => {}
+            answer => return answer,
+        }
     }
+    // With the zero, it is no thread's ID.
+    through(path.with_extension(format!("tmp.0{number}")), sync)
 }
 
 fn is_listed(path: &Path) -> io::Result<bool> {

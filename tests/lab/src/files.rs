@@ -3,10 +3,10 @@
 //! The daemon stores a file when it is closed, so the result of `close(2)` is part of the result of
 //! a change; the standard library ignores it. The functions here return it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{panic, thread};
 
 use nix::errno::Errno;
@@ -70,6 +70,23 @@ pub fn replace(path: &Path, data: &[u8]) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(data)?;
     close(file)
+}
+
+/// The name of this thread's temporary file for `path`. The daemon recognizes it only in its own PID namespace.
+#[must_use]
+pub fn own_temporary(path: &Path) -> PathBuf {
+    path.with_added_extension(format!("tmp.{}", nix::unistd::gettid()))
+}
+
+/// Replaces a file as Proxmox VE does.
+///
+/// # Errors
+/// Error of the file system.
+pub fn save(path: &Path, data: &[u8]) -> io::Result<()> {
+    let temporary = own_temporary(path);
+    create_with(&temporary, data)
+        .and_then(|()| fs::rename(&temporary, path))
+        .inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Replaces the content of an existing file.
@@ -146,8 +163,8 @@ mod tests {
         let shared = File::create(dir.path().join("shared")).unwrap();
         let is_inherited = |name: &str| {
             let path = dir.path().join(name);
-            let files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
-            let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+            let files = fs::read_dir("/proc/self/fd").unwrap().flatten();
+            let mut targets = files.filter_map(|file| fs::read_link(file.path()).ok());
             targets.any(|target| target == path)
         };
         let own = dir.path().join("own");

@@ -35,6 +35,7 @@ mod recipes;
 mod replacement;
 mod replay;
 mod returning;
+mod saves;
 mod shells;
 mod sick;
 mod slow;

@@ -23,6 +23,7 @@ mod listing;
 mod modes;
 mod order;
 mod random;
+mod saves;
 mod space;
 mod writes;
 

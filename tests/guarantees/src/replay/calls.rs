@@ -48,12 +48,8 @@ impl Call {
     }
 }
 
-/// Replaces a file as Proxmox VE does.
 fn save(root: &Path, path: &str, text: &str) -> io::Result<()> {
-    let temporary = root.join(format!("{path}.tmp.{}", nix::unistd::gettid()));
-    files::create_with(&temporary, text.as_bytes())
-        .and_then(|()| fs::rename(&temporary, root.join(path)))
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+    files::save(&root.join(path), text.as_bytes())
 }
 
 impl Outcome {
