@@ -19,7 +19,7 @@ use pmxcfs_core::{
     access_rules::MountGroups,
     confwatch,
     layout::{self, RULES},
-    memdb::{GuestKind, GuestPath, VIRTUAL_NAMES, components, join, printable},
+    memdb::{GuestKind, GuestPath, MAX_ENTRIES, VIRTUAL_NAMES, components, join, printable},
     merge::{
         paths::{CONF, is_status},
         record::Version,
@@ -39,6 +39,12 @@ pub const USUAL: &str = "/etc/pve";
 /// Whether a directory is in a FUSE file system.
 pub fn is_mounted(mountpoint: &Path) -> bool {
     statfs(mountpoint).is_ok_and(|mounted| mounted.filesystem_type() == FUSE_SUPER_MAGIC)
+}
+
+/// Whether a directory is in the cluster file system, and not in another one that uses FUSE.
+pub fn is_in_tree(directory: &Path) -> bool {
+    statfs(directory)
+        .is_ok_and(|it| it.filesystem_type() == FUSE_SUPER_MAGIC && it.files() == MAX_ENTRIES)
 }
 
 fn unmounted(mountpoint: &Path) -> anyhow::Error {

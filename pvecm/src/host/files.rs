@@ -10,7 +10,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use corosync_os::file::{self, Durability};
-use nix::unistd::syncfs;
+use nix::unistd::{close, gettid, syncfs};
+use pmxcfs_client::{files::sidecar, mount::is_in_tree};
 
 use crate::error::{CommandError, CommandResult};
 
@@ -24,12 +25,12 @@ pub(crate) const KEY: u32 = 0o400;
 /// half of it.
 pub(crate) const CONTENT_MAX: usize = 16 << 20;
 
-/// Replaces a file: writes a temporary file, syncs it to disk and renames it.
+/// Replaces a file: writes a temporary file and renames it. The result is on disk on return.
 ///
 /// The cluster file system sets modes by path and rejects others; `mode` has no effect there.
 ///
 /// # Errors
-/// Names the file, whose old content is kept; or its directory, if the disk fails to store the rename.
+/// Names the file or its directory. The old content is kept, unless only the rename could not be synced.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> CommandResult {
     replace_as(path, content, mode, None)
 }
@@ -115,20 +116,48 @@ fn put(
     owner: Option<Owner>,
     last_check: impl FnOnce() -> io::Result<()>,
 ) -> CommandResult {
-    let fill = |file: &mut File| {
+    let mut fill = |file: &mut File| {
         io::copy(&mut content, file)?;
         if let Some((user, group)) = owner {
             fchown(&*file, Some(user), Some(group))?;
         }
         match file.set_permissions(Permissions::from_mode(mode)) {
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-            _ => file.sync_all().and_then(|()| last_check()),
+            _ => Ok(()),
         }
     };
-    // Not `Synced`: a file system that does not sync directories is no error here.
-    file::replace(path, &temporary(path), mode, Durability::Cached, fill)
-        .map_err(|error| failed("write", path, &error))?;
-    sync_directory(path)
+    let Some((own, mut file)) = create_in_tree(path, mode) else {
+        let fill = |file: &mut File| {
+            fill(file)?;
+            file.sync_all().and_then(|()| last_check())
+        };
+        // Not `Synced`: a file system that does not sync directories is no error here.
+        file::replace(path, &temporary(path), mode, Durability::Cached, fill)
+            .map_err(|error| failed("write", path, &error))?;
+        return sync_directory(path);
+    };
+    let filled = fill(&mut file);
+    filled
+        .and(close(file).map_err(io::Error::from))
+        .and_then(|()| last_check())
+        .and_then(|()| fs::rename(&own, path))
+        .inspect_err(|_| drop(fs::remove_file(&own)))
+        // There, this covers all earlier changes. A sync of the file would be a change of its own.
+        .and_then(|()| File::open(file::directory_of(path))?.sync_all())
+        .map_err(|error| failed("write", path, &error))
+}
+
+/// Creates the temporary file with which a save in the cluster file system is one change. A thread on another node can
+/// have the same ID, so a name that is taken is left alone.
+fn create_in_tree(path: &Path, mode: u32) -> Option<(PathBuf, File)> {
+    let own = is_in_tree(file::directory_of(path))
+        .then(|| sidecar(path, &format!(".tmp.{}", gettid())))?;
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&own);
+    Some((own, file.ok()?))
 }
 
 /// Reads a file; returns nothing if it does not exist.
