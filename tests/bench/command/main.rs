@@ -92,6 +92,15 @@ struct Arguments {
 enum Other {
     #[command(hide = true)]
     Batch(Batch),
+    #[command(hide = true)]
+    Updates {
+        seconds: u64,
+    },
+    #[command(hide = true)]
+    Rounds {
+        first: u64,
+        last: u64,
+    },
     Differences(differences::Arguments),
     Growth(growth::Arguments),
     History(history::Arguments),
@@ -119,6 +128,14 @@ fn main() -> Result<()> {
     match arguments.other.take() {
         None => compare(arguments),
         Some(Other::Batch(batch)) => Ok(serde_json::to_writer(io::stdout(), &batch.run()?)?),
+        Some(Other::Updates { seconds }) => {
+            let took = sizes::update_for(Duration::from_secs(seconds))?;
+            Ok(serde_json::to_writer(io::stdout(), &took)?)
+        }
+        Some(Other::Rounds { first, last }) => {
+            follower::make_rounds(first..=last)?;
+            Ok(serde_json::to_writer(io::stdout(), &())?)
+        }
         Some(Other::Differences(arguments)) => differences::run(&arguments),
         Some(Other::Growth(arguments)) => growth::measure(arguments),
         Some(Other::History(arguments)) => history::measure(&arguments),

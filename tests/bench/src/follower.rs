@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -15,15 +16,17 @@ use serde::Serialize;
 
 use super::files::TargetSpec;
 use super::large::agents::round;
-use super::start_cluster;
+use super::{run_on, start_cluster};
 use lab::cluster::{Cluster, SYNC_DEADLINE};
-use lab::daemon::wrapped;
+use lab::daemon::{MOUNT_POINT, wrapped};
 use lab::wait::{eventually_ok, rest, unix_seconds};
 
 /// Rounds that are not measured, while the daemons finish their start.
 const WARM_UP: u32 = 30;
 /// Rounds in which system calls or instructions are counted. That slows the daemon down, so they come last.
 const TRACED: u32 = 50;
+/// Rounds of one target before the next has its turn.
+const TURN: u32 = 25;
 /// Pause after a round, so that the follower does not handle two at once.
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -64,7 +67,10 @@ pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Cost
     let mut runs = targets.iter().map(start).collect::<Result<Vec<_>>>()?;
     let threads = |runs: &[Run]| runs.iter().map(Run::threads).collect::<Result<Vec<_>>>();
     let before = threads(&runs)?;
-    (0..rounds).try_for_each(|_| runs.iter_mut().try_for_each(|run| run.rounds(1)))?;
+    for done in (0..rounds).step_by(TURN as usize) {
+        runs.iter_mut()
+            .try_for_each(|run| run.rounds(TURN.min(rounds - done)))?;
+    }
     let after = threads(&runs)?;
     let mut costs = Vec::new();
     for (at, (target, run)) in targets.iter().zip(&mut runs).enumerate() {
@@ -78,6 +84,18 @@ pub fn measure(targets: &[TargetSpec], nodes: usize, rounds: u32) -> Result<Cost
         });
     }
     Ok(Costs(costs))
+}
+
+/// Makes a round of the first node for each of these times, on its host.
+///
+/// # Errors
+/// If one fails.
+pub fn make_rounds(times: RangeInclusive<u64>) -> Result<()> {
+    for time in times {
+        round(MOUNT_POINT.as_ref(), 1, time)?;
+        rest(PAUSE);
+    }
+    Ok(())
 }
 
 impl Run {
@@ -97,12 +115,12 @@ impl Run {
     }
 
     fn rounds(&mut self, count: u32) -> Result<()> {
-        for _ in 0..count {
-            self.time += 1;
-            round(&self.cluster.path(1, ""), 1, self.time)?;
-            rest(PAUSE);
-        }
-        Ok(())
+        let first = self.time + 1;
+        self.time += u64::from(count);
+        run_on(
+            self.cluster.lab.host(1),
+            &format!("rounds {first} {}", self.time),
+        )
     }
 
     /// The milliseconds that the follower's threads have run so far, and how often they have slept.

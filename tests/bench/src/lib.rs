@@ -44,14 +44,23 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use lab::Lab;
 use lab::cluster::Cluster;
 use lab::corosync::Settings;
+use lab::{Host, Lab};
+use serde::de::DeserializeOwned;
 
 pub use lab::statistics::{millis, percentile};
 pub use report::Report;
 pub use statistics::{STATISTICS_OPTION, run_statistics};
 pub use stream::{STREAM_OPTION, run_stream};
+
+/// Runs a hidden subcommand of this program on a host, and returns what it has printed as JSON. A thread would stay outside
+/// the host's PID namespace, where the daemon neither searches its descriptors nor recognizes its temporary files.
+fn run_on<T: DeserializeOwned>(host: &Host, arguments: &str) -> Result<T> {
+    let program = std::env::current_exe()?;
+    let printed = host.sh_ok(&format!("exec '{}' {arguments}", program.display()))?;
+    Ok(serde_json::from_str(&printed)?)
+}
 
 /// Starts a cluster with the timers of a real one: with the short ones of the tests, a large ring does not form.
 fn start_cluster(program: &Path, messaging: &str, nodes: usize) -> Result<Cluster> {

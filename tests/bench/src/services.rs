@@ -37,8 +37,8 @@ def write(name, mode, size):
     with open(name, mode) as file:
         file.write(b"x" * size)
 def replace():
-    write("file.tmp", "wb", 400)
-    os.rename("file.tmp", "file")
+    write(f"file.tmp.{os.getpid()}", "xb", 400)
+    os.rename(f"file.tmp.{os.getpid()}", "file")
 for number in range(200):
     change = {
         "create": lambda: write(f"{os.getpid()}-{number}", "wb", 400),

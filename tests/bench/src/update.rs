@@ -20,7 +20,8 @@ const SIZE: usize = 400;
 pub(super) struct Updater {
     lock: PathBuf,
     file: PathBuf,
-    count: u32,
+    /// How many updates it has begun.
+    pub(super) count: usize,
     /// The longest system call so far.
     pub(super) longest_call: Duration,
 }
@@ -39,8 +40,8 @@ impl Updater {
     /// Makes an update, and returns how long it took.
     pub(super) fn update(&mut self) -> io::Result<Duration> {
         self.count += 1;
-        let temporary = self.file.with_extension(format!("tmp.{}", self.count));
-        let (content, start) = (self.content(), now());
+        let temporary = files::own_temporary(&self.file);
+        let (content, start) = (content(self.count), now());
         let longest = &mut self.longest_call;
         timed(longest, || fs::create_dir(&self.lock))?;
         let mut file = timed(longest, || File::create_new(&temporary))?;
@@ -50,19 +51,21 @@ impl Updater {
         timed(longest, || fs::remove_dir(&self.lock))?;
         Ok(start.elapsed())
     }
+}
 
-    /// Checks that a mount shows the last update: a benchmark of lost writes would be worthless.
-    pub(super) fn check(&self, root: &Path) -> Result<()> {
-        let path = root.join(self.file.file_name().unwrap_or_default());
-        ensure!(fs::read(path)? == self.content(), "the last update is lost");
-        Ok(())
-    }
+/// Checks that a mount shows the last of so many updates: a benchmark of lost writes would be worthless.
+pub(super) fn check(root: &Path, count: usize) -> Result<()> {
+    ensure!(
+        fs::read(root.join(UPDATED))? == content(count),
+        "the last update is lost"
+    );
+    Ok(())
+}
 
-    fn content(&self) -> Vec<u8> {
-        let mut text = format!("# update {}\n", self.count).into_bytes();
-        text.resize(SIZE, b'c');
-        text
-    }
+fn content(count: usize) -> Vec<u8> {
+    let mut text = format!("# update {count}\n").into_bytes();
+    text.resize(SIZE, b'c');
+    text
 }
 
 fn timed<T>(longest: &mut Duration, call: impl FnOnce() -> T) -> T {

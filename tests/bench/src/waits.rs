@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::files::TargetSpec;
-use super::update::{UPDATED, Updater};
+use super::update::{UPDATED, Updater, check};
 use super::{millis, percentile};
 use lab::cluster::Cluster;
 use lab::daemon::Pmxcfs;
@@ -149,7 +149,7 @@ fn update_until(root: &Path, end: &End, fault_begins: Duration) -> Result<Wait> 
         rest(GAP);
     }
     if error.is_none() {
-        updater.check(root)?;
+        check(root, updater.count)?;
     }
     Ok(Wait {
         longest_call_s: updater.longest_call.as_secs_f64(),

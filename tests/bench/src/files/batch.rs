@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 
 use super::Op;
+use crate::run_on;
 use lab::Host;
 use lab::wait::now;
 
@@ -28,14 +29,11 @@ impl Batch {
         Times::of(|| self.kind.run(&self.work, self.count))
     }
 
-    /// Performs them on a host, with the subcommand `batch` of this program. A thread would stay outside the host's
-    /// PID namespace, and spare the daemon its search for descriptors at each `close`.
+    /// Performs them on a host, with the subcommand `batch` of this program.
     pub(super) fn run_on(&self, host: &Host) -> Result<Times> {
-        let program = std::env::current_exe()?;
         let kind = self.kind.to_possible_value().context("unnamed operation")?;
         let (kind, count, work) = (kind.get_name(), self.count, self.work.display());
-        let command = format!("exec '{}' batch {kind} {count} {work}", program.display());
-        Ok(serde_json::from_str(&host.sh_ok(&command)?)?)
+        run_on(host, &format!("batch {kind} {count} {work}"))
     }
 }
 

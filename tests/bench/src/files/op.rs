@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::hint::black_box;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Barrier;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use lab::wait::now;
 
 /// Size of a typical small configuration file.
 const SMALL: usize = 400;
+/// How many times as large a file such as the `user.cfg` of a large installation is.
+const LARGER: usize = 150;
 /// One appended line.
 const LINE: usize = 64;
 /// Size of the big file, and of each write to it.
@@ -28,14 +31,35 @@ const WRITERS: u32 = 16;
 /// Number of other operations for each big one.
 const OPS_PER_BIG: u32 = 50;
 
+/// The variable with the directories of Proxmox VE's Perl modules.
+const PERL_MODULES: &str = "PMXCFS_PVE_PERL";
+
+/// Saves the [`content`] so many times, and prints the seconds of each save.
+const SAVES: &str = r##"
+use PVE::File; use Time::HiRes qw(clock_gettime CLOCK_MONOTONIC);
+my ($path, $count, $size) = @ARGV;
+for (0 .. $count - 1) {
+    my $text = substr("# change $_\n" . "c" x $size, 0, $size);
+    my $start = clock_gettime(CLOCK_MONOTONIC);
+    PVE::File::file_set_contents($path, $text);
+    printf "%.9f\n", clock_gettime(CLOCK_MONOTONIC) - $start;
+}
+"##;
+
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Op {
     /// Create a file of 400 bytes.
     Create,
-    /// Write 400 bytes to a temporary file and rename it over an existing one.
+    /// Write 400 bytes to a temporary file and rename it over an existing one, as Proxmox VE does.
     Replace,
+    /// The same with 60 kB.
+    Larger,
+    /// The same with 400 bytes, under a lock.
+    Update,
+    /// Replace it with Proxmox VE's file_set_contents, from the directories in PMXCFS_PVE_PERL.
+    Perl,
     /// Append 64 bytes to a file.
     Append,
     /// Open, read and close a file of 4 KiB.
@@ -59,10 +83,12 @@ pub enum Op {
 }
 
 impl Op {
-    /// All kinds, in the order in which they are measured.
-    pub const ALL: [Self; 12] = [
+    /// All kinds that need no other program, in the order in which they are measured.
+    pub const ALL: [Self; 14] = [
         Self::Create,
         Self::Replace,
+        Self::Larger,
+        Self::Update,
         Self::Append,
         Self::Overwrite,
         Self::Fsync,
@@ -81,6 +107,9 @@ impl Op {
         match self {
             Self::Create => "create",
             Self::Replace => "replace",
+            Self::Larger => "replace 60K",
+            Self::Update => "locked update",
+            Self::Perl => "from Perl",
             Self::Append => "append",
             Self::Overwrite => "overwrite",
             Self::Fsync => "with fsync",
@@ -112,7 +141,12 @@ impl Op {
     /// Creates what the operation needs.
     pub(super) fn prepare(self, work: &Path) -> Result<()> {
         match self {
-            Self::Replace | Self::Overwrite | Self::Fsync => fs::write(file(work, 0), b"old")?,
+            Self::Replace
+            | Self::Larger
+            | Self::Update
+            | Self::Perl
+            | Self::Overwrite
+            | Self::Fsync => fs::write(file(work, 0), b"old")?,
             Self::Append => fs::write(file(work, 0), b"")?,
             Self::Parallel | Self::Replacers => {
                 for writer in 0..WRITERS {
@@ -129,6 +163,7 @@ impl Op {
         match self {
             Self::Parallel => return parallel(work, count / WRITERS, rewrite),
             Self::Replacers => return parallel(work, count / WRITERS, replace),
+            Self::Perl => return from_perl(&file(work, 0), count),
             _ => {}
         }
         (0..count).map(|i| timed(|| self.once(work, i))).collect()
@@ -137,7 +172,14 @@ impl Op {
     fn once(self, work: &Path, i: u32) -> Result<()> {
         match self {
             Self::Create => Ok(files::create_with(&file(work, i), &content(i))?),
-            Self::Replace | Self::Replacers => replace(&file(work, 0), &content(i)),
+            Self::Replace | Self::Replacers | Self::Perl => replace(&file(work, 0), &content(i)),
+            Self::Larger => replace(&file(work, 0), &content(i).repeat(LARGER)),
+            Self::Update => {
+                let lock = work.join("write/lock");
+                fs::create_dir(&lock)?;
+                replace(&file(work, 0), &content(i))?;
+                Ok(fs::remove_dir(&lock)?)
+            }
             Self::Overwrite | Self::Parallel => rewrite(&file(work, 0), &content(i)),
             Self::Fsync => rewrite_synced(&file(work, 0), &content(i)),
             Self::Append => Ok(files::append(&file(work, 0), &line(i))?),
@@ -158,7 +200,10 @@ impl Op {
         let last = count.saturating_sub(1);
         match self {
             Self::Create => same(&file(work, last), &content(last)),
-            Self::Replace | Self::Overwrite | Self::Fsync => same(&file(work, 0), &content(last)),
+            Self::Replace | Self::Update | Self::Perl | Self::Overwrite | Self::Fsync => {
+                same(&file(work, 0), &content(last))
+            }
+            Self::Larger => same(&file(work, 0), &content(last).repeat(LARGER)),
             Self::Append => {
                 let lines: Vec<u8> = (0..count).flat_map(line).collect();
                 same(&file(work, 0), &lines)
@@ -226,9 +271,24 @@ fn line(i: u32) -> Vec<u8> {
 }
 
 fn replace(path: &Path, data: &[u8]) -> Result<()> {
-    let tmp = path.with_extension("tmp");
-    files::create_with(&tmp, data)?;
-    Ok(fs::rename(&tmp, path)?)
+    Ok(files::save(path, data)?)
+}
+
+fn from_perl(path: &Path, count: u32) -> Result<Vec<Duration>> {
+    let modules = std::env::var_os(PERL_MODULES).with_context(|| format!("set {PERL_MODULES}"))?;
+    let mut perl = Command::new("perl");
+    perl.env("PERL5LIB", modules).args(["-e", SAVES]).arg(path);
+    let output = perl.args([count.to_string(), SMALL.to_string()]).output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let seconds = |line: &str| Ok(Duration::from_secs_f64(line.parse()?));
+    str::from_utf8(&output.stdout)?
+        .lines()
+        .map(seconds)
+        .collect()
 }
 
 fn rewrite(path: &Path, data: &[u8]) -> Result<()> {

@@ -98,8 +98,6 @@ pub(crate) fn round(root: &Path, id: usize, time: u64) -> io::Result<()> {
         false => fs::create_dir(lock)?,
     }
     let status = root.join(format!("nodes/n{id}/lrm_status"));
-    let temporary = status.with_extension(format!("tmp.{time}"));
     let text = format!(r#"{{"mode":"active","results":{{}},"state":"active","timestamp":{time}}}"#);
-    files::create_with(&temporary, text.as_bytes())?;
-    fs::rename(temporary, status)
+    files::save(&status, text.as_bytes())
 }

@@ -10,9 +10,10 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::files::TargetSpec;
-use super::update::Updater;
-use super::{floor, millis, percentile, spread, start_cluster};
+use super::update::{Updater, check};
+use super::{floor, millis, percentile, run_on, spread, start_cluster};
 use lab::cluster::{Cluster, SYNC_DEADLINE};
+use lab::daemon::MOUNT_POINT;
 use lab::process::{cpu_time, traffic};
 use lab::wait::{eventually_ok, now};
 
@@ -70,17 +71,25 @@ pub fn measure(
     Ok(costs)
 }
 
+/// Makes updates on this host for so long, and returns the time of each.
+///
+/// # Errors
+/// If one fails.
+pub fn update_for(time: Duration) -> Result<Vec<Duration>> {
+    let mut updater = Updater::new(MOUNT_POINT.as_ref())?;
+    let (start, mut took) = (now(), Vec::new());
+    while start.elapsed() < time {
+        took.push(updater.update()?);
+    }
+    Ok(took)
+}
+
 fn cost(target: &TargetSpec, nodes: usize, round_trip: Duration) -> Result<Cost> {
     let (program, messaging) = target.cluster()?;
     let mut cluster = start_cluster(program, messaging, nodes)?;
     spread(&mut cluster.lab, round_trip)?;
-    let mut updater = Updater::new(&cluster.path(1, ""))?;
-    let mut update_for = |time| -> Result<Vec<Duration>> {
-        let (start, mut took) = (now(), Vec::new());
-        while start.elapsed() < time {
-            took.push(updater.update()?);
-        }
-        Ok(took)
+    let update_for = |time: Duration| -> Result<Vec<Duration>> {
+        run_on(cluster.lab.host(1), &format!("updates {}", time.as_secs()))
     };
     update_for(WARM_UP)?;
     let before = (packets(&cluster)?, cpu(&cluster)?);
@@ -90,7 +99,9 @@ fn cost(target: &TargetSpec, nodes: usize, round_trip: Duration) -> Result<Cost>
         cpu(&cluster)?.saturating_sub(before.1),
     );
     for root in cluster.roots() {
-        eventually_ok(SYNC_DEADLINE, "the last update", || updater.check(&root))?;
+        eventually_ok(SYNC_DEADLINE, "the last update", || {
+            check(&root, took.len())
+        })?;
     }
     Ok(Cost {
         ms: millis(percentile(&mut took, 50)),
