@@ -14,7 +14,7 @@ use super::{
     },
 };
 use crate::{
-    copy::{LocalCopy, edits},
+    copy::edits,
     files::{
         access::check_sealed,
         rules::{RULES_FILE, Rules},
@@ -131,7 +131,7 @@ fn plan_for_host(
         .disk
         .load(name)?
         .and_then(|settings| host.disk.copy(name, &settings));
-    let mut inventory = match copy.filter(LocalCopy::has_had_turn) {
+    let mut inventory = match copy.filter(|copy| copy.versions.has_had_turn()) {
         Some(copy) => copy.inventory(rules)?,
         None => edits::inventory(directory, &files.list(&mut |_, _, _| Ok(()))?, rules)?,
     };

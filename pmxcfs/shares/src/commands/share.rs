@@ -366,7 +366,7 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
     }
     let copy = LocalCopy::new(&before.directory, &host.disk.state.join(name));
     if before.settings.is_none() {
-        copy.forget()?;
+        copy.versions.forget()?;
     }
     copy.prepare()?;
     if shared.is_dir() {
@@ -374,13 +374,13 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
     }
     if before.is_takeover() && shared.is_dir() {
         // If the first turn goes back, the service must find the files that it has been running with.
-        let staged = copy.stage(&Rules::default(), |visit| {
+        let staged = copy.versions.stage(&Rules::default(), |visit| {
             Listing::read_shared(&shared, visit)
         })?;
         copy.begin_trial(staged, None)?;
-        copy.accept(0)?;
+        copy.versions.accept(0)?;
     }
-    copy.forget_proof()?;
+    copy.versions.forget_proof()?;
     host.disk.save(name, settings)?;
     control_watch("enable", name)?;
     control_watch("start", name)

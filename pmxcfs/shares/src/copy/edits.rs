@@ -10,7 +10,10 @@ use anyhow::{Context as _, Result};
 use pmxcfs_client::files;
 use rustix::fs::FileType;
 
-use super::{mirror::Listed, private_dir, private_file, sync};
+use super::{
+    disk::{private_dir, private_file, sync},
+    listed::Listed,
+};
 use crate::{
     files::{
         Content, Entry, Listing,
@@ -38,8 +41,12 @@ pub(crate) fn inventory(directory: &Path, good: &Listing, rules: &Rules) -> Resu
     let Some(top) = if_present(Directory::open(directory), directory)? else {
         return Ok(Inventory::default());
     };
-    let (present, mut owners) = (Listed::read(top, rules)?, Owners::default());
-    let mut edits = Vec::new();
+    Ok(compare(&Listed::read(top, rules)?, good, rules))
+}
+
+/// Like [`inventory`], for a copy that was listed with these rules.
+pub(super) fn compare(present: &Listed, good: &Listing, rules: &Rules) -> Inventory {
+    let (mut edits, mut owners) = (Vec::new(), Owners::default());
     for path in present.files.differences(good) {
         let (now, before) = (present.files.0.get(path), good.0.get(path));
         let how = match (now, before) {
@@ -75,10 +82,10 @@ pub(crate) fn inventory(directory: &Path, good: &Listing, rules: &Rules) -> Resu
         .excluded
         .iter()
         .map(|path| path.to_string_lossy().into_owned());
-    Ok(Inventory {
+    Inventory {
         edits,
         excluded: excluded.collect(),
-    })
+    }
 }
 
 /// The paths whose contents are in neither listing, and would be lost when the copy gets the `new` files.

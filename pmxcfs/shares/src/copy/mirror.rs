@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs::File,
     io,
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -11,53 +10,25 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use corosync_os::clock::since_1970;
-use nix::unistd::syncfs;
 
-use crate::files::{Content, Entry, Listing, directory::Directory, rules::Rules, walk::INCOMING};
-
-/// For more files than this, one sync of the whole file system is quicker, although it also waits for other programs' data.
-const SYNCS_MAX: usize = 100;
-
-/// An open directory, and what it has.
-pub(crate) struct Listed {
-    pub(crate) top: Directory,
-    pub(crate) files: Listing,
-    /// The paths that belong to the host.
-    pub(crate) excluded: BTreeSet<PathBuf>,
-}
-
-impl Listed {
-    pub(crate) fn read(top: Directory, rules: &Rules) -> Result<Self> {
-        let (files, excluded) = Listing::of_copy(&top, rules, &mut |_, _, _| Ok(()))?;
-        Ok(Self {
-            top,
-            files,
-            excluded,
-        })
-    }
-
-    /// Whether a directory has to stay, because an excluded path is in it.
-    pub(crate) fn holds_excluded(&self, path: &Path) -> bool {
-        let mut following = self.excluded.range(path.to_owned()..);
-        following.next().is_some_and(|next| next.starts_with(path))
-    }
-}
+use super::{disk::sync_with, listed::Listed};
+use crate::files::{Content, Entry, Listing, directory::Directory, walk::INCOMING};
 
 /// Makes `target` like `source`, and reads only the files that differ. Directories keep their inodes, and unchanged
 /// files their times. Nothing changes until all new files are on the disk, so a full one leaves `target` whole.
 /// Its excluded paths stay, with the directories that hold them; none may be in the way of `source`.
-pub(crate) fn mirror(source: &Listed, target: &Listed) -> Result<()> {
+pub(super) fn mirror(source: (&Directory, &Listing), target: &Listed) -> Result<()> {
     let (top, incoming) = (&target.top, Path::new(INCOMING));
     top.remove(incoming)?;
-    let mirrored = write_new(source, target, incoming)
-        .and_then(|moves| exchange(&source.files, target, &moves));
+    let mirrored =
+        write_new(source, target, incoming).and_then(|moves| exchange(source.1, target, &moves));
     top.remove(incoming)?;
     mirrored.with_context(|| format!("cannot update '{}'", top.shown("".as_ref()).display()))
 }
 
 /// Writes what `target` lacks into `incoming`. Returns where each entry is, and where it belongs.
 fn write_new<'a>(
-    source: &'a Listed,
+    (source, wanted): (&Directory, &'a Listing),
     target: &Listed,
     incoming: &Path,
 ) -> Result<Vec<(PathBuf, &'a Path)>> {
@@ -66,7 +37,7 @@ fn write_new<'a>(
     let now = UNIX_EPOCH + since_1970();
     let (mut moves, mut written) = (Vec::new(), Vec::new());
     target.create_dir(incoming)?;
-    for (path, entry) in &source.files.0 {
+    for (path, entry) in &wanted.0 {
         if present
             .0
             .get(path)
@@ -78,13 +49,13 @@ fn write_new<'a>(
         moves.push((new.clone(), path.as_path()));
         let file = match entry.content {
             Content::Link(_) => {
-                target.create_link(&new, source.top.read_link(path)?.as_os_str().as_bytes())?;
+                target.create_link(&new, source.read_link(path)?.as_os_str().as_bytes())?;
                 continue;
             }
             Content::Directory => target.create_dir(&new).and_then(|()| target.file(&new))?,
             Content::File(_) | Content::Foreign => {
                 let mut file = target.create_file(&new)?;
-                io::copy(&mut source.top.file(path)?, &mut file)?;
+                io::copy(&mut source.file(path)?, &mut file)?;
                 file.set_modified(now)?;
                 file
             }
@@ -137,18 +108,4 @@ fn exchange(wanted: &Listing, present: &Listed, moves: &[(PathBuf, &Path)]) -> R
 fn can_become(old: &Entry, new: &Entry) -> bool {
     old.content == new.content
         && (old.content == Content::Directory || old.access.user == new.access.user)
-}
-
-/// Makes files and directories of one file system durable.
-pub(crate) fn sync_with(
-    paths: impl IntoIterator<Item = impl AsRef<Path>>,
-    open: impl Fn(&Path) -> io::Result<File>,
-) -> io::Result<()> {
-    let paths = Vec::from_iter(paths);
-    if paths.len() > SYNCS_MAX {
-        return Ok(syncfs(open(paths[0].as_ref())?)?);
-    }
-    paths
-        .iter()
-        .try_for_each(|path| open(path.as_ref())?.sync_all())
 }

@@ -43,7 +43,7 @@ impl RestrictedCopy {
 
     /// Keeps that thread, and the other watches of this host, from the copy.
     pub(crate) fn lock(&self) -> Result<Locked<'_>> {
-        let file = self.copy.state_file()?;
+        let file = self.copy.versions.state_file()?;
         file.lock()?;
         Ok(Locked {
             copy: &self.copy,

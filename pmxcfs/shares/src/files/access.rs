@@ -156,15 +156,20 @@ pub(crate) fn seal(top: &Directory, rules: &Rules) -> Result<()> {
     restrict(top, rules, Access::of)
 }
 
+/// Whether [`seal`] would leave an entry as it is.
+pub(crate) fn is_sealed(top: &Directory, path: &Path, found: &Stat) -> io::Result<bool> {
+    let (kind, access) = (kind_of(found), Access::of(found));
+    Ok(!matches!(kind, FileType::Directory | FileType::RegularFile)
+        || access == access.sealed(kind == FileType::Directory)
+            && acls_of(&top.file(path)?)?.is_empty())
+}
+
 /// Fails if [`seal`] would change anything in a directory, since a turn that fails could not undo that.
 pub(crate) fn check_sealed(directory: &Path, rules: &Rules) -> Result<()> {
     let top = Directory::open(directory)?;
     walk(&top, Scope::Copy(rules), |path, found| {
-        let (kind, access) = (kind_of(found), Access::of(found));
         ensure!(
-            !matches!(kind, FileType::Directory | FileType::RegularFile)
-                || access == access.sealed(kind == FileType::Directory)
-                    && acls_of(&top.file(path)?)?.is_empty(),
+            is_sealed(&top, path, found)?,
             "a copy cannot keep the permissions of '{}': directories belong to root, only the owner writes, and there \
              are no ACLs; change that, exclude it, or move it elsewhere",
             top.shown(path).display()

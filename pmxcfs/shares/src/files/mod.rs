@@ -25,7 +25,7 @@ use self::{
     access::Access,
     directory::{Directory, below, kind_of},
     rules::Rules,
-    walk::{Scope, if_present, is_hidden, walk},
+    walk::{Scope, if_present, if_present_in, is_hidden, walk},
 };
 
 pub(crate) use self::digest::Digest;
@@ -126,7 +126,7 @@ impl Listing {
     ) -> Result<(Self, BTreeSet<PathBuf>)> {
         let mut listing = Self::default();
         let excluded = walk(top, scope, |path, found| {
-            let Some((content, data)) = if_present(read_entry(top, path, found), &top.shown(path))?
+            let Some((content, data)) = if_present_in(top, path, read_entry(top, path, found))?
             else {
                 return Ok(());
             };
@@ -183,7 +183,12 @@ impl Listing {
     }
 }
 
-fn read_entry(top: &Directory, path: &Path, found: &Stat) -> io::Result<(Content, Vec<u8>)> {
+/// The content of an entry, and the bytes that were hashed.
+pub(crate) fn read_entry(
+    top: &Directory,
+    path: &Path,
+    found: &Stat,
+) -> io::Result<(Content, Vec<u8>)> {
     let size = usize::try_from(found.st_size).unwrap_or(usize::MAX);
     Ok(match kind_of(found) {
         FileType::Directory => (Content::Directory, Vec::new()),

@@ -57,8 +57,7 @@ pub(crate) fn walk(
     let (Scope::Source(rules) | Scope::Copy(rules)) = scope;
     let (mut waiting, mut excluded) = (vec![PathBuf::new()], BTreeSet::new());
     while let Some(path) = waiting.pop() {
-        let shown = top.shown(&path);
-        let Some(found) = if_present(top.stat(&path), &shown)? else {
+        let Some(found) = if_present_in(top, &path, top.stat(&path))? else {
             continue;
         };
         let is_directory = kind_of(&found) == FileType::Directory;
@@ -68,7 +67,7 @@ pub(crate) fn walk(
         }
         visit(&path, &found)?;
         if is_directory {
-            let names = if_present(top.names(&path), &shown)?.unwrap_or_default();
+            let names = if_present_in(top, &path, top.names(&path))?.unwrap_or_default();
             let names = names.iter().filter(|name| !scope.ignores(&path, name));
             waiting.extend(names.map(|name| path.join(name)));
         }
@@ -83,6 +82,17 @@ pub(crate) fn if_present<T>(result: io::Result<T>, path: &Path) -> Result<Option
         Err(error) if is_absent(&error) => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read '{}'", path.display())),
     }
+}
+
+/// Like [`if_present`], for an entry of `top`.
+pub(crate) fn if_present_in<T>(
+    top: &Directory,
+    path: &Path,
+    result: io::Result<T>,
+) -> Result<Option<T>> {
+    result
+        .map(Some)
+        .or_else(|error| if_present(Err(error), &top.shown(path)))
 }
 
 /// Whether a name is Git's, or that of an editor's swap file, backup or lock. Vim's probe `4913` is gone long

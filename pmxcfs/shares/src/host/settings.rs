@@ -143,7 +143,7 @@ impl Disk {
     pub(crate) fn forget(&self, name: &str, settings: &Settings) -> Result<()> {
         remove(&self.path_of(name))?;
         if let Some(copy) = self.copy(name, settings) {
-            copy.forget()?;
+            copy.versions.forget()?;
         }
         // These fail while other services are shared.
         fs::remove_dir(&self.settings).ok();

@@ -1,6 +1,6 @@
 //! One share, as this host has it.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Result, bail, ensure};
 use corosync_os::text::ShellCommand;
@@ -8,7 +8,7 @@ use corosync_os::text::ShellCommand;
 use super::{Host, settings::Settings};
 use crate::{
     cluster::members::{Members, Presence},
-    copy::{LocalCopy, Staged, restricted::RestrictedCopy},
+    copy::{LocalCopy, Staged, Version, restricted::RestrictedCopy},
     files::{Digest, Listing},
     records::{Records, Reported},
     source::{Kind, Source},
@@ -64,7 +64,7 @@ impl LocalShare {
     pub(crate) fn is_on_trial(&self) -> bool {
         self.copy
             .as_ref()
-            .is_some_and(|copy| copy.peek().is_on_trial())
+            .is_some_and(|copy| copy.peek().versions.is_on_trial())
     }
 
     /// Whether this node may take files that it cannot try, because none of its units runs: once a node that runs the
@@ -79,7 +79,7 @@ impl LocalShare {
             return Ok(false);
         };
         // The service may be unable to start without its first files.
-        if copy.peek().good_before().is_none() {
+        if copy.peek().versions.good_before().is_none() {
             return Ok(true);
         }
         let mut running = self
@@ -146,7 +146,7 @@ impl LocalShare {
         let files = source.load(&*host.cluster, &self.name)?;
         let rules = files.rules()?;
         copy.create_missing(&rules)?;
-        let staged = copy.stage(&rules, |visit| files.list(visit))?;
+        let staged = copy.versions.stage(&rules, |visit| files.list(visit))?;
         let digest = match source.pointer() {
             Some(pointer) => pointer.digest(),
             None => staged.files.digest(&self.name),
@@ -154,18 +154,27 @@ impl LocalShare {
         Ok((digest, staged))
     }
 
-    /// Whether the shared files have this digest, and a turn has put just them into the copy.
-    pub(crate) fn copy_has(&self, host: &Host, files: &Digest) -> Result<bool> {
+    /// The good files, if the shared ones have this digest, and a turn has accepted just them.
+    pub(crate) fn accepted(&self, host: &Host, files: &Digest) -> Result<Option<Arc<Version>>> {
         let Some(copy) = &self.copy else {
-            return Ok(false);
+            return Ok(None);
         };
         // The local disk is the quicker one to ask.
-        let Some(good) = copy.lock()?.intact(&self.name, files)? else {
-            return Ok(false);
+        let Some(good) = copy.lock()?.versions.accepted(&self.name, files)? else {
+            return Ok(None);
         };
-        Ok(match self.source(host)?.pointer() {
+        let is_present = match self.source(host)?.pointer() {
             Some(pointer) => pointer.digest() == *files,
-            None => !files.is_revision() && self.listing(host)? == good,
-        })
+            None => !files.is_revision() && self.listing(host)? == good.files,
+        };
+        Ok(is_present.then_some(good))
+    }
+
+    /// Whether those files were accepted, and nobody has edited the copy since.
+    pub(crate) fn copy_has(&self, host: &Host, files: &Digest) -> Result<bool> {
+        match self.copy.as_ref().zip(self.accepted(host, files)?) {
+            Some((copy, good)) => Ok(copy.lock()?.first_edit(&good)?.is_none()),
+            None => Ok(false),
+        }
     }
 }

@@ -162,14 +162,14 @@ fn crash_between_the_acceptance_of_two_copies_accepts_both() {
             .copy(name, &host.disk.load(name).unwrap().unwrap())
             .unwrap();
         let shared = host.cluster.shared(name);
-        let staged = copy.stage(&Rules::default(), |visit| {
+        let staged = copy.versions.stage(&Rules::default(), |visit| {
             Listing::read_shared(&shared, visit)
         });
         copy.begin_trial(staged.unwrap(), None).unwrap();
         copy
     });
-    copies[0].note_verdict(99).unwrap();
-    copies[0].accept(99).unwrap();
+    copies[0].versions.note_verdict(99).unwrap();
+    copies[0].versions.accept(99).unwrap();
     nodes.cut_power(0);
     nodes.boot(0);
     assert_eq!(nodes.serves(0, "web").unwrap(), "has-b needs-b");

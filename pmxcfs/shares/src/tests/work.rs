@@ -50,8 +50,9 @@ fn turn_passes_over_the_files_no_more_often_than_it_must() {
     // It stages new files, and copies them from there.
     assert_eq!(passes_of_turn(&mut nodes, &options), [1, 2]);
     fs::write(options.directory.join("conf"), "changed").unwrap();
-    // It compares the others with the good files, and with the copy.
-    assert_eq!(passes_of_turn(&mut nodes, &options), [2, 0]);
+    // It knows the good files, and reads at most those of the copy, while they are too new for their times to tell.
+    let [reads, writes] = passes_of_turn(&mut nodes, &options);
+    assert!(reads <= 1 && writes == 0, "{reads} {writes}");
 }
 
 #[test]

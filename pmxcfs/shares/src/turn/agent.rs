@@ -275,18 +275,21 @@ impl Agent {
             self.read_copy_at = Some(self.host.clock.now());
             return Ok(());
         };
-        if copy.peek().good_before() == self.report.good_before && !self.is_time_to_read_copy() {
+        if copy.peek().versions.good_before() == self.report.good_before
+            && !self.is_time_to_read_copy()
+        {
             return Ok(());
         }
         copy.has_new_edits.store(false, Ordering::Relaxed);
         let copy = copy.lock()?;
-        if copy.is_on_trial() {
+        if copy.versions.is_on_trial() {
             return Ok(());
         }
-        let good = copy.proven()?;
+        let good = copy.versions.proven()?;
         self.report.files = good.as_ref().map(|good| {
-            copy.label()
-                .unwrap_or_else(|| good.digest(&self.share.name))
+            copy.versions
+                .label()
+                .unwrap_or_else(|| good.files.digest(&self.share.name))
         });
         let good = good.filter(|_| copy.check_place().is_ok());
         let edited = good
@@ -295,7 +298,7 @@ impl Agent {
             .flatten();
         self.report.edited = edited.map(|path| path.display().to_string());
         (self.report.good_before, self.read_copy_at) =
-            (copy.good_before(), Some(self.host.clock.now()));
+            (copy.versions.good_before(), Some(self.host.clock.now()));
         Ok(())
     }
 
@@ -516,7 +519,7 @@ impl Agent {
             .share
             .copy
             .as_ref()
-            .and_then(|copy| copy.peek().edits());
+            .and_then(|copy| copy.peek().versions.edits());
         edits.map_or_else(String::new, |edits| {
             let keep = match self.share.kind() {
                 Kind::Deployed => "deploy them".to_owned(),

@@ -69,7 +69,9 @@ impl Group {
     }
 
     fn claim_files(&self) -> Result<Vec<File>> {
-        self.copies().map(|copy| copy.peek().claim_file()).collect()
+        self.copies()
+            .map(|copy| copy.peek().versions.claim_file())
+            .collect()
     }
 
     fn copies(&self) -> impl Iterator<Item = &RestrictedCopy> {
@@ -86,22 +88,31 @@ pub(crate) struct Claim<'a> {
 impl Claim<'_> {
     /// Makes the files on trial the good ones. After a crash, that holds for all copies or for none.
     pub(crate) fn accept(&self, version: u64) -> Result<()> {
-        if let Some(first) = self.group.copies().find(|copy| copy.peek().is_on_trial()) {
-            first.lock()?.note_verdict(version)?;
+        if let Some(first) = self
+            .group
+            .copies()
+            .find(|copy| copy.peek().versions.is_on_trial())
+        {
+            first.lock()?.versions.note_verdict(version)?;
         }
         self.carry_out_verdict()
     }
 
     fn carry_out_verdict(&self) -> Result<()> {
         let mut copies = self.group.copies();
-        let Some((first, version)) = copies.find_map(|copy| Some((copy, copy.peek().verdict()?)))
+        let Some((first, version)) =
+            copies.find_map(|copy| Some((copy, copy.peek().versions.verdict()?)))
         else {
             return Ok(());
         };
-        for copy in self.group.copies().filter(|copy| copy.peek().is_on_trial()) {
-            copy.lock()?.accept(version)?;
+        for copy in self
+            .group
+            .copies()
+            .filter(|copy| copy.peek().versions.is_on_trial())
+        {
+            copy.lock()?.versions.accept(version)?;
         }
-        Ok(first.lock()?.forget_verdict()?)
+        Ok(first.lock()?.versions.forget_verdict()?)
     }
 
     /// Puts the good files back into the copies that are on trial, and returns their shares. The trial lasts, since
@@ -125,7 +136,7 @@ impl Claim<'_> {
         let named = Vec::from_iter(shares.iter().map(|share| share.named_by(share.directory())));
         let recovered = service.with_shares(&named, Service::recover);
         for copy in shares.iter().filter_map(|share| share.copy.as_ref()) {
-            copy.lock()?.end_trial()?;
+            copy.lock()?.versions.end_trial()?;
         }
         recovered.context("the previous files are back, but do not work either")?;
         for share in &shares {

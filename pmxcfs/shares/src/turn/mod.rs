@@ -167,7 +167,7 @@ impl Turn<'_> {
         let attempt = self.try_files(parts, version);
         self.service.replace_shares(others);
         for copy in parts.iter().filter_map(|part| part.share.copy.as_ref()) {
-            copy.lock()?.discard_staged()?;
+            copy.lock()?.versions.discard_staged()?;
         }
         attempt
     }
@@ -282,7 +282,7 @@ impl Turn<'_> {
             // `deploy` has asked that itself.
             let is_meant = part.kind() == Kind::Deployed || self.forced.contains(&share.name);
             ensure!(
-                is_meant || !staged.files.is_bare() || staged.good.is_bare(),
+                is_meant || !staged.files.is_bare() || staged.good.files.is_bare(),
                 "'{}' has become empty; {}",
                 share.shared.display(),
                 if_meant(share)
@@ -306,7 +306,7 @@ impl Turn<'_> {
             .filter_map(|part| Some((part.share.copy.as_ref()?, &part.record.files)));
         let mut manner = Manner::Reload;
         for ((copy, files), staged) in copies.zip(staged) {
-            if files.is_revision() && !copy.peek().has_had_turn() {
+            if files.is_revision() && !copy.peek().versions.has_had_turn() {
                 manner = Manner::ReloadOrRestart;
             }
             copy.lock()?

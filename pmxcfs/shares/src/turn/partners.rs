@@ -95,7 +95,7 @@ fn due_part(
     let Some(report) = report.filter(|report| report.state != Reported::Blocked) else {
         return Ok(None);
     };
-    let accepted = |copy: &RestrictedCopy| copy.lock()?.accepted(&share.name, &files);
+    let accepted = |copy: &RestrictedCopy| copy.lock()?.versions.accepted(&share.name, &files);
     // A watch that has crashed comes back in a moment, and the others must not fail for lack of its files.
     if !watch.runs_or_returns()
         || share.check_usable(host).is_err()
@@ -119,7 +119,7 @@ fn due_part(
         good_before: share
             .copy
             .as_ref()
-            .and_then(|copy| copy.peek().good_before()),
+            .and_then(|copy| copy.peek().versions.good_before()),
         ..Record::default()
     };
     Ok(Some(Part {

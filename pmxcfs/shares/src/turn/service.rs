@@ -183,10 +183,12 @@ impl Service {
 
     /// Runs all checks. They see the staged files in place of each copy.
     pub(crate) fn check(&self) -> Result<()> {
-        let staged = self
-            .shares
-            .iter()
-            .filter_map(|share| Some((share.directory(), share.copy.as_ref()?.peek().staged())));
+        let staged = self.shares.iter().filter_map(|share| {
+            Some((
+                share.directory(),
+                share.copy.as_ref()?.peek().versions.staged(),
+            ))
+        });
         let staged = BTreeMap::from_iter(staged);
         for (share, instance) in self.instances() {
             self.run_hook(&Hook {

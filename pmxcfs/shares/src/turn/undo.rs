@@ -49,7 +49,7 @@ pub(crate) fn describe(
         {
             earlier.changed.clone()
         }
-        _ => changed_files(&copy.lock()?.good()?, &present).unwrap_or_default(),
+        _ => changed_files(&copy.lock()?.versions.good()?.files, &present).unwrap_or_default(),
     };
     Ok(())
 }

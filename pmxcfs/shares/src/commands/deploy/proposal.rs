@@ -154,14 +154,14 @@ impl Proposal {
         // A watch that has just exited leaves that to whoever has the claim.
         claim.put_back()?;
         let staged = copy.lock().and_then(|copy| {
-            let mut staged = copy.stage(rules, |visit| revision.list(visit))?;
+            let mut staged = copy.versions.stage(rules, |visit| revision.list(visit))?;
             match rules.has_exclusions() {
                 true => copy.lend_excluded(&mut staged),
                 false => Ok(()),
             }
         });
         let checked = staged.map(|()| service.check());
-        copy.lock()?.discard_staged()?;
+        copy.lock()?.versions.discard_staged()?;
         Ok(checked?.err().map(|error| format!("{error:#}")))
     }
 }
