@@ -6,10 +6,12 @@
 //! | `rules` | gives a path its group and mode |
 //! | `groups` | looks up groups |
 //! | `problems` | finds rules that do not work |
+//! | [`readers`] | whether a deployed path gets other readers |
 
 mod groups;
 pub mod modes;
 mod problems;
+pub mod readers;
 mod rules;
 
 pub use self::{

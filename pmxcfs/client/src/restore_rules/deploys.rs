@@ -1,16 +1,24 @@
-//! The pointer of a deploy comes back only with its revision. Without that, it would block the share on all nodes.
+//! The pointer of a deploy comes back only with its revision. Without that, it would block the share on all nodes. It
+//! also opens no deployed file, since only a deploy can ask about that.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use corosync_os::text::ShellCommand;
+use corosync_os::text::{ShellCommand, one_line};
 use pmxcfs_core::{
     layout::REVISIONS,
     memdb::{MAX_FILE_SIZE, printable},
     merge::record::Version,
 };
 use serde::Deserialize;
+use tar::{Archive, Header};
 
 use super::{Amendment, Restore};
+use crate::access::readers::{Permissions, Shift, shift};
 
 /// No revision has more pieces, so a file that claims more is no pointer.
 const PIECES_MAX: u64 = 100;
@@ -43,50 +51,117 @@ pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Resu
         let Some(pieces) = pieces_named_by(path, wanted.data()) else {
             continue;
         };
-        if let Some(missing) = missing_pieces(restore, changes, pieces)? {
-            amendments.extend(missing);
-            continue;
-        }
         let name = printable(path);
+        let list = ShellCommand::new("pmxcfs deploys").arg(&name);
+        let (why, advice) = match gather(restore, changes, pieces)? {
+            None => (
+                "the files of that deploy are no longer stored".to_owned(),
+                format!("{list} lists those that are"),
+            ),
+            Some((archive, missing)) => match opened(&present(restore, path)?, &archive) {
+                None => {
+                    amendments.extend(missing);
+                    continue;
+                }
+                Some(opened) => (
+                    format!(
+                        "with that deploy, more users could read '{}'",
+                        one_line(&opened.to_string_lossy())
+                    ),
+                    format!(
+                        "if that is meant, find its number with {list}, and run {}",
+                        ShellCommand::new("pmxcfs deploys undo --allow readers")
+                            .arg(&name)
+                            .words("NUMBER")
+                    ),
+                ),
+            },
+        };
         if restore.is_named(path) {
-            bail!(
-                "cannot restore '{name}': the files of that deploy are no longer stored; {} lists those that are",
-                ShellCommand::new("pmxcfs deploys").arg(&name)
-            );
+            bail!("cannot restore '{name}': {why}; {advice}");
         }
         amendments.push(Amendment {
             path: path.clone(),
             instead: None,
-            why: Some("the files of that deploy are no longer stored".to_owned()),
+            why: Some(why),
         });
     }
     Ok(amendments)
 }
 
-/// Brings along the pieces that the tree would lack. Returns nothing if the source lacks one of them too.
-fn missing_pieces(
+/// The archive that these pieces make, and what brings along those that the tree would lack. Returns nothing if the
+/// source lacks one of them too.
+fn gather(
     restore: &Restore<'_>,
     changes: &[(Bytes, Version)],
     pieces: Vec<Vec<u8>>,
-) -> Result<Option<Vec<Amendment>>> {
-    let mut missing = Vec::new();
+) -> Result<Option<(Vec<u8>, Vec<Amendment>)>> {
+    let (mut archive, mut missing) = (Vec::new(), Vec::new());
     for piece in pieces {
         let is_written =
-            |(path, wanted): &(Bytes, Version)| *path == piece && !wanted.data().is_empty();
-        if changes.iter().any(is_written) || !(restore.current)(&piece)?.data().is_empty() {
-            continue;
+            |(path, wanted): &&(Bytes, Version)| *path == piece && !wanted.data().is_empty();
+        let mut found = match changes.iter().find(is_written) {
+            Some((_, written)) => written.clone(),
+            None => (restore.current)(&piece)?,
+        };
+        if found.data().is_empty() {
+            found = (restore.source)(&piece)?;
+            if found.data().is_empty() {
+                return Ok(None);
+            }
+            missing.push(Amendment {
+                path: piece.into(),
+                instead: Some(found.clone()),
+                why: None,
+            });
         }
-        let saved = (restore.source)(&piece)?;
-        if saved.data().is_empty() {
-            return Ok(None);
-        }
-        missing.push(Amendment {
-            path: piece.into(),
-            instead: Some(saved),
-            why: None,
-        });
+        archive.extend_from_slice(found.data());
     }
-    Ok(Some(missing))
+    Ok(Some((archive, missing)))
+}
+
+/// The archive of the deploy that the tree has at this path. It is empty if there is none.
+fn present(restore: &Restore<'_>, path: &[u8]) -> Result<Vec<u8>> {
+    let pieces = pieces_named_by(path, (restore.current)(path)?.data());
+    let gathered = gather(restore, &[], pieces.unwrap_or_default())?;
+    Ok(gathered.unwrap_or_default().0)
+}
+
+/// The first path that has more readers in the `new` archive than in the `old` one.
+fn opened(old: &[u8], new: &[u8]) -> Option<PathBuf> {
+    let (old, new) = (headers(old), headers(new));
+    let is_opened = |(path, header): &(&PathBuf, &Header)| {
+        let kind = header.entry_type();
+        let above = path.ancestors().skip(1).filter_map(|above| new.get(above));
+        let before = old.get(*path).filter(|before| before.entry_type() == kind);
+        let shifted = before.and_then(|before| {
+            let [before, after] = [before, *header].map(permissions);
+            shift(above.map(permissions), before, after, kind.is_dir())
+        });
+        shifted == Some(Shift::More)
+    };
+    let (path, _) = new.iter().find(is_opened)?;
+    Some(Path::new(".").join(path))
+}
+
+/// By the path below the top, as far as the archive can be read. No node takes one that is damaged.
+fn headers(archive: &[u8]) -> BTreeMap<PathBuf, Header> {
+    let mut archive = Archive::new(archive);
+    let entries = archive.entries().into_iter().flatten();
+    let header = |entry: tar::Entry<'_, &[u8]>| {
+        let path = entry.path().ok()?;
+        let path = path.strip_prefix(".").unwrap_or(&path);
+        Some((path.to_owned(), entry.header().clone()))
+    };
+    entries.map_while(Result::ok).filter_map(header).collect()
+}
+
+fn permissions(header: &Header) -> Permissions<'_> {
+    Permissions {
+        mode: header.mode().unwrap_or_default(),
+        user: header.username().ok().flatten().unwrap_or_default(),
+        group: header.groupname().ok().flatten().unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]
@@ -137,5 +212,39 @@ mod tests {
         );
         let refusal = amended(&[], &both[..1], &[b"web"]).unwrap_err().to_string();
         assert!(refusal.contains("no longer stored"), "{refusal}");
+    }
+
+    #[test]
+    fn only_more_readers_of_a_present_path_count() {
+        let archive = |members: &[(&str, u32, &str)]| {
+            let mut archive = tar::Builder::new(Vec::new());
+            for (path, mode, group) in [("./", 0o755, "root")].iter().chain(members) {
+                let mut header = Header::new_gnu();
+                if path.ends_with('/') {
+                    header.set_entry_type(tar::EntryType::Directory);
+                }
+                header.set_mode(*mode);
+                header.set_size(0);
+                header.set_username("root").unwrap();
+                header.set_groupname(group).unwrap();
+                archive.append_data(&mut header, path, &[][..]).unwrap();
+            }
+            archive.into_inner().unwrap()
+        };
+        let now = archive(&[
+            ("d/", 0o700, "root"),
+            ("d/f", 0o600, "root"),
+            ("f", 0o640, "a"),
+        ]);
+        for (then, expected) in [
+            (&[("f", 0o644, "a")][..], Some("./f")),
+            (&[("f", 0o640, "b")], Some("./f")),
+            (&[("d/", 0o755, "root")], Some("./d")),
+            (&[("f", 0o600, "b"), ("new", 0o644, "a")], None),
+            (&[("d/", 0o700, "root"), ("d/f", 0o644, "a")], None),
+        ] {
+            assert_eq!(opened(&now, &archive(then)), expected.map(PathBuf::from));
+            assert_eq!(opened(&[], &archive(then)), None);
+        }
     }
 }

@@ -13,9 +13,10 @@ use std::{
 };
 
 use corosync_os::text::one_line;
+use pmxcfs_client::access::readers::Shift;
 use serde::Serialize;
 
-use self::{changes::Change, readers::Shift};
+use self::changes::Change;
 use crate::{
     files::{rules::Rules, walk::is_hidden},
     options::Reason,
