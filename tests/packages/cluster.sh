@@ -23,7 +23,8 @@ check "corosync-lite waits for a configuration" n1 'test "$(systemctl is-active 
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 check "units are valid" n1 'cd /usr/lib/systemd/system && systemd-analyze verify --man=no \
     corosync-lite.service pve-cluster.service pvecm-serve.service pvecm-ssh-keys.service pve-guests.service \
-    pvecm-metrics.service pmxcfs-watch@x.service pmxcfs-check@x.service pmxcfs-probe@x.service pmxcfs-shares.service'
+    pvecm-metrics.service pmxcfs-watch@x.service pmxcfs-check@x.service pmxcfs-probe@x.service pmxcfs-shares.service \
+    pmxcfs-reports.service'
 on n1 'systemd-analyze --no-pager security corosync-lite pve-cluster pvecm-serve pve-guests' 2>/dev/null \
     | grep 'Overall' || true
 check "directory for runtime files" n1 'test "$(stat --format "%a %U %G" /run/pve)" = "750 root www-data"'

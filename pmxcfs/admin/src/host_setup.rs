@@ -40,10 +40,11 @@ const LISTENERS: [&str; 3] = [METRICS, PAGE, SERVE];
 const DAEMON: &str = "pve-cluster.service";
 /// `install.sh` puts these among the admin's own units. Unless they were edited, they must not replace those of the
 /// next installation.
-const SHIPPED: [&str; 11] = [
+const SHIPPED: [&str; 12] = [
     include_str!("../../../systemd/pmxcfs-check@.service"),
     include_str!("../../../systemd/pmxcfs-locks.service"),
     include_str!("../../../systemd/pmxcfs-probe@.service"),
+    include_str!("../../../systemd/pmxcfs-reports.service"),
     include_str!("../../../systemd/pmxcfs-shares.service"),
     include_str!("../../../systemd/pmxcfs-watch@.service"),
     include_str!("../../../systemd/pve-cluster-backup.service"),

@@ -39,7 +39,6 @@ pub use self::{
     commands::{
         deploy::deploy,
         deploys::{deploys, deploys_as_json},
-        installation::forget_earlier_installation,
         retention::forget_revisions,
         rollout::run,
         share::{share, unshare},

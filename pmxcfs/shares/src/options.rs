@@ -172,4 +172,6 @@ pub enum SharesAction {
     },
     /// Undo the turns that a crash has interrupted.
     PutBack,
+    /// Remove what an earlier installation of this node has reported.
+    Withdraw,
 }

@@ -217,6 +217,9 @@ pub(super) enum SharesAction {
     /// Undo the turns that a crash has interrupted; pmxcfs-shares.service runs this at boot
     #[command(hide = true)]
     PutBack,
+    /// Remove this node's reports about services that it does not share; pmxcfs-reports.service runs this
+    #[command(hide = true)]
+    Withdraw,
 }
 
 impl LockOptions {
@@ -358,6 +361,7 @@ impl SharesAction {
                 mountpoint: mount.mountpoint,
             },
             Self::PutBack => options::SharesAction::PutBack,
+            Self::Withdraw => options::SharesAction::Withdraw,
         }
     }
 }

@@ -132,7 +132,9 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
     );
 
     // The watches report their disks at once, and even the same files replace the edits.
-    nodes.sh(3, "echo mine >/var/lib/copy/available/site~");
+    for id in NODES {
+        nodes.sh(id, "echo mine >/var/lib/copy/available/site~");
+    }
     let said = nodes.sh(1, "! pmxcfs deploy app /root/app");
     assert_contains(
         &said,
@@ -150,6 +152,20 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
         2,
         &format!("pmxcfs history restore app {version}; pmxcfs shares wait app"),
     );
+    nodes.assert_copies(&first);
+
+    // No restore opens a file that a later deploy has closed.
+    nodes.sh(1, "cd /root/app; chmod 600 passwords; pmxcfs deploy app .");
+    let (closed, pointer) = (nodes.source(), nodes.sh(1, "cat /etc/pve/app"));
+    let refusal = "with that deploy, more users could read './passwords'";
+    let said = nodes.sh(2, &format!("! pmxcfs history restore app {version}"));
+    assert_contains(&said, refusal);
+    let next = version.parse::<u64>().unwrap() + 1;
+    let undo = format!("pmxcfs history restore /etc/pve --yes --before {next}");
+    assert_contains(&nodes.sh(2, &undo), refusal);
+    assert_eq!(nodes.sh(1, "cat /etc/pve/app"), pointer);
+    nodes.assert_copies(&closed);
+    nodes.sh(2, "pmxcfs deploys undo --allow readers app 2");
     nodes.assert_copies(&first);
     let recorded = nodes.sh(1, "pmxcfs history /etc/pve/priv");
     assert!(!recorded.contains("revisions"), "{recorded}");
@@ -172,11 +188,14 @@ fn failed_deploy_is_set_back_even_if_the_command_is_killed() {
     let nodes = or_skip!(Nodes::new());
     nodes.sh(1, "pmxcfs deploy --force app /root/app");
     let (good, pointer) = (nodes.source(), nodes.await_current()["deploy"].clone());
-    let said = nodes.sh(
+    // On a slow host, the command says on standard error what it waits for.
+    let errors = nodes.sh(
         1,
-        "touch /root/app/n3; pmxcfs deploy --json app /root/app 2>/dev/null || test $? = 1",
+        "touch /root/app/n3; pmxcfs deploy --json app /root/app >/root/said || test $? = 1",
     );
-    let said: Value = serde_json::from_str(&said).unwrap();
+    let is_wait = |line: &str| line.starts_with("pmxcfs: waiting for ");
+    assert!(errors.lines().all(is_wait), "{errors}");
+    let said: Value = serde_json::from_str(&nodes.sh(1, "cat /root/said")).unwrap();
     assert_eq!(said["result"], "failed");
     nodes.assert_copies(&good);
 

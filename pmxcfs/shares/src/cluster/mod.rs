@@ -17,7 +17,7 @@ use corosync_client::qb::{
     wire::{REQUEST_HEADER_LEN, RequestHeader},
 };
 use nix::sys::statfs::fstatfs;
-use pmxcfs_client::mount::Mount;
+use pmxcfs_client::{messages::waiting, mount::Mount};
 use pmxcfs_core::{memdb::printable, merge::record::Version};
 
 use self::{
@@ -75,6 +75,12 @@ pub(crate) fn log(cluster: &dyn Cluster, priority: Priority, text: &str) {
     if let Err(error) = cluster.log(priority, text) {
         say(&format!("cannot write to the cluster log: {error:#}"));
     }
+}
+
+/// Waits until no node is in a turn of this service.
+pub(crate) fn take_lock(cluster: &dyn Cluster, name: &str) -> Result<Box<dyn TurnLocks>> {
+    let _waiting = waiting(&format!("the lock '{}'", watch_of(name)));
+    cluster.lock(&[name].into())
 }
 
 /// The cluster, through the mount of this host.

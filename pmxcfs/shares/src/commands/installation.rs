@@ -1,36 +1,42 @@
-//! A report belongs to one installation of a node. A host that joins under a known name must not inherit it.
+//! A report belongs to one installation of a node. A host that joins or is restored under a known name must not inherit
+//! it, so after each start of the daemon, a host withdraws what it cannot have said.
 
-use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::{
-    cluster::{Cluster, Mounted},
-    host::settings::Disk,
+    cluster::{locks::watch_of, take_lock},
+    host::Host,
     records::Records,
 };
 
-/// Removes what an earlier host named `node` has said about services that this one does not share.
-///
-/// # Errors
-/// If the tree is mounted, but cannot be read or written.
-pub fn forget_earlier_installation(mountpoint: &Path, node: &str) -> Result<()> {
-    let cluster = Mounted::new(mountpoint);
-    match cluster.check_mounted() {
-        Ok(()) => forget(&cluster, &Disk::usual(), node),
-        Err(_) => Ok(()),
-    }
-}
+const POLL: Duration = Duration::from_secs(1);
 
-/// A watch without a copy has no settings, but writes its report again at once.
-pub(crate) fn forget(cluster: &dyn Cluster, disk: &Disk, node: &str) -> Result<()> {
-    for name in Records::services(cluster)?.difference(&disk.names()?) {
-        let records = Records::new(name);
-        records.report(node).remove(cluster)?;
-        // The holder of the lock is about to replace these records.
-        if !cluster.is_locked(name) {
-            records.clear_if(cluster, |record, _| record.node == node)?;
+/// Waits until this node is writable, and removes what it is said to report about services that it does not share.
+pub(crate) fn withdraw_inherited(host: &Host) -> Result<()> {
+    let cluster = &*host.cluster;
+    while cluster.check_writable().is_err() {
+        host.clock.pause(POLL);
+    }
+    for name in Records::services(cluster)? {
+        if is_inherited(host, &name)? {
+            // `pmxcfs share` may be holding it.
+            let _locks = take_lock(cluster, &name)?;
+            if is_inherited(host, &name)? {
+                Records::new(&name).withdraw(cluster, &host.node)?;
+            }
         }
     }
     Ok(())
+}
+
+fn is_inherited(host: &Host, name: &str) -> Result<bool> {
+    let report = Records::new(name).report(&host.node).read(&*host.cluster)?;
+    if report.is_none() || host.disk.names()?.contains(name) {
+        return Ok(false);
+    }
+    // A watch without a copy has no settings.
+    let watch = host.systemd.unit(&format!("{}.service", watch_of(name)))?;
+    Ok(watch.get("UnitFileState") != "enabled" && !watch.runs_or_returns())
 }

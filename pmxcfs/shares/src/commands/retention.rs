@@ -13,9 +13,8 @@ use anyhow::{Result, ensure};
 use corosync_os::text::{ShellCommand, counted};
 use pmxcfs_client::{address::node_name, mount::confirm, typed_paths::tree_path};
 
-use super::shares::take_lock;
 use crate::{
-    cluster::{Cluster, Mounted},
+    cluster::{Cluster, Mounted, take_lock},
     files::SIZE_MAX,
     records::last_deploy::LastDeploy,
     source::{

@@ -15,12 +15,9 @@ use corosync_os::text::ShellCommand;
 use pmxcfs_client::{clock, messages::waiting};
 use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
-use super::{
-    adopt::Adoption,
-    shares::{POLL, take_lock},
-};
+use super::{adopt::Adoption, shares::POLL};
 use crate::{
-    cluster::locks::watch_of,
+    cluster::{locks::watch_of, take_lock},
     copy::{LocalCopy, place},
     files::{Listing, remove, rules::Rules},
     host::{
@@ -510,10 +507,8 @@ fn withdraw(host: &Host, name: &str) -> Result<()> {
         ));
         return Ok(());
     }
-    let records = Records::new(name);
-    let _locks = take_lock(&*host.cluster, name)?;
-    records.clear_if(cluster, |record, _| record.node == host.node)?;
-    records.report(&host.node).remove(cluster)
+    let _locks = take_lock(cluster, name)?;
+    Records::new(name).withdraw(cluster, &host.node)
 }
 
 fn end_turn(host: &Host, share: LocalShare) -> Result<()> {

@@ -6,12 +6,9 @@ use anyhow::{Result, ensure};
 use corosync_os::text;
 use pmxcfs_client::{clock, messages::waiting};
 
-use super::table;
+use super::{installation::withdraw_inherited, table};
 use crate::{
-    cluster::{
-        Cluster, Mounted,
-        locks::{TurnLocks, watch_of},
-    },
+    cluster::{Cluster, Mounted, take_lock},
     host::{Host, share::LocalShare},
     options::SharesAction,
     records::{Record, Records},
@@ -57,6 +54,7 @@ pub fn shares(
             mountpoint,
         }) => retry(&Mounted::new(mountpoint), name, *force, out)?,
         Some(SharesAction::PutBack) => put_back(&Host::real(mountpoint)?)?,
+        Some(SharesAction::Withdraw) => withdraw_inherited(&Host::real(mountpoint)?)?,
     }
     Ok(0)
 }
@@ -173,20 +171,15 @@ pub(crate) fn retry(
         Records::new(name).force(cluster, &files)?;
     }
     let snapshot = Snapshot::read(cluster, name)?;
-    let mut nodes = snapshot.view(cluster)?.nodes.into_iter();
-    let down = nodes
-        .find(|node| matches!(node.state, State::Down | State::Edited))
-        .map(|down| Record {
-            node: down.node,
-            ..Record::default()
-        });
-    let Some(record) = snapshot.turns.begun.or(snapshot.turns.failed).or(down) else {
+    let mut nodes = snapshot.view(cluster)?.nodes;
+    nodes.retain(|node| matches!(node.state, State::Down | State::Edited));
+    let nodes = nodes.into_iter().map(|node| node.node).collect();
+    let Some(retry) = Record::retry(snapshot.turns.begun.or(snapshot.turns.failed), nodes) else {
         return Ok(writeln!(
             out,
             "the rollout of {name} has not stopped, so there is nothing to retry"
         )?);
     };
-    let retry = record.into_retry();
     Records::new(name).fail(cluster, &retry)?;
     // Shares that need each other's new files can only succeed together.
     for other in retry.beside.keys() {
@@ -204,12 +197,6 @@ pub(crate) fn retry(
         out,
         "the rollout of {name} begins again, on {node} if that node is online"
     )?)
-}
-
-/// Waits until no node is in a turn of this service.
-pub(crate) fn take_lock(cluster: &dyn Cluster, name: &str) -> Result<Box<dyn TurnLocks>> {
-    let _waiting = waiting(&format!("the lock '{}'", watch_of(name)));
-    cluster.lock(&[name].into())
 }
 
 /// At boot, before any service starts, undoes the turns that a crash has interrupted.

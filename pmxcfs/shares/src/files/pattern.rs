@@ -1,4 +1,7 @@
 //! The patterns of `.gitignore`, and `.` for the top directory.
+//!
+//! The crate `ignore` would need a translation too, since it takes `{a,b}` for alternatives, which git does not. It would
+//! also add a parallel directory walker and a compiler of regular expressions to the daemon.
 
 use std::path::Path;
 
@@ -117,7 +120,8 @@ mod tests {
     fn patterns_match_what_git_ignores() {
         let top = tempfile::tempdir().unwrap();
         let files = [
-            "a.key", ".key", "b", "my file", "*", "#x", "a/b", "a/a.key", "a/c/b", "d/a/b", "d/b/e",
+            "a.key", ".key", "b", "my file", "*", "#x", "a/b", "a/a.key", "a/c/b", "d/a/b",
+            "d/b/e", "{b}",
         ];
         for file in files.map(|file| top.path().join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -133,7 +137,7 @@ mod tests {
             String::from_utf8(output.stdout).unwrap()
         };
         git(&["init", "--quiet"]);
-        let patterns = r"*.key,/*.key,b,/b,b/,a/b,a/*,/*,*/b,**/b,**/a/b,a/**,a/**/b,**,a**y,?.key,[a-c],[^a].key,[!b],my\ file,\*,\#x";
+        let patterns = r"*.key,/*.key,b,/b,b/,a/b,a/*,/*,*/b,**/b,**/a/b,a/**,a/**/b,**,a**y,?.key,[a-c],[^a].key,[!b],my\ file,\*,\#x,{b}";
         for text in patterns.split(',') {
             let ignored = git(&["ls-files", "-z", "--others", "--ignored", "--exclude", text]);
             let pattern = Pattern::new(text).unwrap();

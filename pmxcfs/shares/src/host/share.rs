@@ -169,12 +169,4 @@ impl LocalShare {
         };
         Ok(is_present.then_some(good))
     }
-
-    /// Whether those files were accepted, and nobody has edited the copy since.
-    pub(crate) fn copy_has(&self, host: &Host, files: &Digest) -> Result<bool> {
-        match self.copy.as_ref().zip(self.accepted(host, files)?) {
-            Some((copy, good)) => Ok(copy.lock()?.first_edit(&good)?.is_none()),
-            None => Ok(false),
-        }
-    }
 }

@@ -4,11 +4,11 @@
 //! |---|---|---|
 //! | `NAME` | why the rollout has stopped | the holder of the lock |
 //! | `NAME.tmp.0` | that a turn has begun. It is renamed to `NAME` or removed, so an unfinished turn leaves it behind | the holder of the lock |
-//! | `NAME+NODE.tmp.0` | which files that node has | that node |
+//! | `NAME+NODE.tmp.0` | which files that node has. It is written as `NAME+NODE.tmp.2` first | that node |
 //! | `NAME.tmp.2` | the digest of files that the admin has forced | the holder of the lock |
 //! | `NAME.tmp.3`, `NAME.tmp.4` | a question of `knock`, and its answer | the holder of the lock, and the node that it asks |
 //! | `NAME.tmp.5` | that a deploy is open or has failed; see `last_deploy` | the holder of the lock |
-//! | `NAME.tmp.6` | nothing; it is about to be renamed to `NAME.tmp.5`, or to a pointer | the holder of the lock |
+//! | `NAME.tmp.6` | nothing; it is about to be renamed to `NAME`, `NAME.tmp.5` or a pointer | the holder of the lock |
 //! | `NAME.tmp.7` | the pointer of a first deploy, until the directory has made way for it | the holder of the lock |
 //! | `NAME.tmp.8`, `NAME+NODE.tmp.1` | the question of a `survey`, and the answer of a node | the holder of the lock, and that node |
 //!
@@ -63,12 +63,18 @@ pub(crate) struct Record {
     /// The stamps of the units that the turn has left down.
     #[serde(default, rename = "felled")]
     pub(crate) left_down: Vec<String>,
+    /// In a turn that has begun, the stamps that the running units get if they exit and systemd forgets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) running: Vec<String>,
     /// The files that the failed change has touched, each with a mark of its content. Empty if that is not known.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) changed: BTreeMap<String, String>,
     /// The digests of the other shares with units in common. A change to one of them lets these files try again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) beside: BTreeMap<String, Digest>,
+    /// For a retry, the nodes to which it is passed on, because their copies were edited or their units are down.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) followers: Vec<String>,
 }
 
 impl Record {
@@ -82,8 +88,27 @@ impl Record {
         }
     }
 
+    /// The retry that gives these nodes a turn, one after another. The node of the `last` turn goes first.
+    pub(crate) fn retry(last: Option<Self>, mut nodes: Vec<String>) -> Option<Self> {
+        let first = last.or_else(|| {
+            Some(Self {
+                node: nodes.first()?.clone(),
+                ..Self::default()
+            })
+        })?;
+        nodes.retain(|node| *node != first.node);
+        Some(Self {
+            followers: nodes,
+            ..first.into_retry()
+        })
+    }
+
     pub(crate) fn is_retry(&self) -> bool {
         self.files == Digest::default()
+    }
+
+    pub(crate) fn names(&self, node: &str) -> bool {
+        self.node == node || self.followers.iter().any(|follower| follower == node)
     }
 }
 
@@ -204,6 +229,26 @@ impl Records {
         Slot::new(self.path(&format!("+{node}{TEMPORARY}")))
     }
 
+    /// A command on the same node must not find the file empty, and conclude that the node does not share the service.
+    pub(crate) fn write_report(
+        &self,
+        cluster: &dyn Cluster,
+        node: &str,
+        report: &Report,
+    ) -> Result<()> {
+        let slot = self.report(node);
+        match slot.read(cluster)?.as_ref() == Some(report) {
+            true => Ok(()),
+            false => slot.replace(cluster, &self.path(&format!("+{node}.tmp.2")), report),
+        }
+    }
+
+    /// Removes all that a node has told the others. The caller has the lock.
+    pub(crate) fn withdraw(&self, cluster: &dyn Cluster, node: &str) -> Result<()> {
+        self.clear_if(cluster, |record, _| record.node == node)?;
+        self.report(node).remove(cluster)
+    }
+
     pub(crate) fn question(&self) -> Slot<Question> {
         Slot::new(self.path(".tmp.3"))
     }
@@ -315,26 +360,34 @@ impl Records {
         self.failed.replace(cluster, &self.begun.path, record)
     }
 
-    pub(crate) fn clear(&self, cluster: &dyn Cluster) -> Result<()> {
-        self.failed.remove(cluster)?;
+    /// Removes both records after a turn that has worked. `before` is what they were when it began.
+    pub(crate) fn clear(&self, cluster: &dyn Cluster, before: &Turns) -> Result<()> {
+        self.end_failure(cluster, before.failed.as_ref())?;
         self.begun.remove(cluster)
     }
 
-    /// Removes those of the two records that `is_obsolete` selects.
+    /// Removes those of the two records that `is_obsolete` selects. It is also told which one is that of a failure.
     pub(crate) fn clear_if(
         &self,
         cluster: &dyn Cluster,
         is_obsolete: impl Fn(&Record, bool) -> bool,
     ) -> Result<()> {
-        for (slot, has_failed) in [(&self.begun, false), (&self.failed, true)] {
-            if slot
-                .read(cluster)?
-                .is_some_and(|record| is_obsolete(&record, has_failed))
-            {
-                slot.remove(cluster)?;
-            }
+        let begun = self.begun.read(cluster)?;
+        if begun.is_some_and(|begun| is_obsolete(&begun, false)) {
+            self.begun.remove(cluster)?;
         }
-        Ok(())
+        match self.failed.read(cluster)? {
+            Some(failed) if is_obsolete(&failed, true) => self.end_failure(cluster, Some(&failed)),
+            _ => Ok(()),
+        }
+    }
+
+    /// A retry is passed on in one step, so the rollout does not seem to have ended in between.
+    fn end_failure(&self, cluster: &dyn Cluster, failed: Option<&Record>) -> Result<()> {
+        match failed.and_then(|failed| Record::retry(None, failed.followers.clone())) {
+            Some(next) => self.failed.replace(cluster, &self.draft(), &next),
+            None => self.failed.remove(cluster),
+        }
     }
 }
 

@@ -153,7 +153,12 @@ pub(crate) fn history(cluster: &dyn Cluster, name: &str) -> Result<History> {
     Ok(stored_and_present_history(cluster, name)?.1)
 }
 
-/// Stores that list before the record of the last deploy is replaced. The caller has the share's lock.
+/// Whether the stored list lacks something of that.
+pub(crate) fn is_history_behind(cluster: &dyn Cluster, name: &str) -> Result<bool> {
+    stored_and_present_history(cluster, name).map(|(stored, present)| stored != present)
+}
+
+/// Stores that list, since the record of the last deploy may be replaced. The caller has the share's lock.
 pub(crate) fn save_history(cluster: &dyn Cluster, name: &str) {
     let saved =
         stored_and_present_history(cluster, name).and_then(|(stored, present)| {

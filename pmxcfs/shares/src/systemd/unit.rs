@@ -150,6 +150,14 @@ impl Unit {
         Duration::from_micros(self.time("InactiveExit"))
     }
 
+    /// How long it was down before its present run. Returns nothing for the first run since the boot.
+    pub(crate) fn downtime(&self) -> Option<Duration> {
+        let ended = Some(self.time("ActiveExit")).filter(|ended| *ended != 0)?;
+        Some(Duration::from_micros(
+            self.time("ActiveEnter").saturating_sub(ended),
+        ))
+    }
+
     /// Stays the same for as long as nobody starts a unit that is down.
     pub(crate) fn stamp(&self) -> String {
         format!("{} {}", self.name, self.time("InactiveEnter"))

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     deployer::{GIT, assert_has, describe, sh},
+    fake::Run,
     nodes::Nodes,
 };
 use crate::{
@@ -113,6 +114,72 @@ fn renewal_leaves_the_edits_of_another_share_alone() {
     nodes.settle();
     assert_eq!(nodes.serves(0, "web").unwrap(), "renewed old packaged old");
     assert_eq!(nodes.states("web")[0], State::Edited);
+}
+
+#[test]
+fn edits_outlast_a_restart_of_the_watch_and_a_boot_with_which_they_work() {
+    let mut nodes = Nodes::deployed();
+    let copy = nodes.copy(0, "web");
+    let reboot = |nodes: &mut Nodes| {
+        nodes.cut_power(0);
+        nodes.boot(0);
+        nodes.settle();
+    };
+    sh(&copy, "printf mine >conf");
+    for run in [Run::Up, Run::Failed] {
+        nodes.with_web(&[0], |web| web.run = run);
+        nodes.restart_watch(0, "web");
+        nodes.settle();
+        assert_eq!(
+            (nodes.has(0, "web"), nodes.states("web")[0]),
+            ("mine old".to_owned(), State::Edited)
+        );
+    }
+    reboot(&mut nodes);
+    assert_eq!(nodes.serves(0, "web").unwrap(), "mine old");
+
+    for damage in ["printf typo >conf", "rm -r \"$PWD\""] {
+        sh(&copy, damage);
+        reboot(&mut nodes);
+        nodes.assert_all_have("web", "old old");
+    }
+    assert_eq!(
+        sh(&nodes.hosts[0].disk.state, "cat web/edited/*/conf"),
+        "typo"
+    );
+}
+
+#[test]
+fn failed_deploy_leaves_the_edits_of_the_nodes_that_it_has_not_reached() {
+    let mut nodes = Nodes::deployed();
+    let options = nodes.files("wrong");
+    for directory in [&nodes.copy(2, "web"), &options.directory] {
+        sh(directory, "printf packaged >module");
+    }
+    nodes.command(&options).unwrap();
+    // The third node sees the deploy, but waits for the lock.
+    nodes.world().machines[2].is_off = true;
+    nodes.step(2, "web").unwrap();
+    nodes.settle();
+    nodes.world().machines[2].is_off = false;
+    nodes.settle();
+    assert_eq!(nodes.has(2, "web"), "old packaged old");
+}
+
+#[test]
+fn retry_leaves_an_edit_alone_that_was_made_after_it() {
+    let mut nodes = Nodes::deployed();
+    nodes.with_web(&[0], |web| web.run = Run::Failed);
+    nodes.settle();
+    nodes.retry("web");
+    sh(&nodes.copy(2, "web"), "printf mine >conf");
+    nodes.world().now += Duration::from_secs(60);
+    nodes.round(&[2]);
+    nodes.settle();
+    assert_eq!(
+        nodes.states("web"),
+        [State::Current, State::Current, State::Edited]
+    );
 }
 
 #[test]

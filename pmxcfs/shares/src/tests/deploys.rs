@@ -159,22 +159,29 @@ fn rejected_files_change_nothing_and_have_the_admins_path() {
 }
 
 #[test]
-fn same_files_again_change_nothing_but_repair_a_copy() {
+fn same_files_again_change_nothing_but_repair_each_copy() {
     let mut nodes = Nodes::deployed();
     let (pointer, options) = (nodes.pointer(), nodes.files("old"));
     let (code, said) = nodes.command(&options).unwrap();
     assert_eq!((code, nodes.pointer()), (0, pointer));
     assert_has(&said, "after 0 changes");
 
-    set_mode(&nodes.copy(2, "web").join("conf"), 0o600);
+    for id in 0..3 {
+        set_mode(&nodes.copy(id, "web").join("conf"), 0o600);
+    }
     nodes.world().now += Duration::from_secs(60);
     nodes.settle();
     assert_has(&nodes.problems("web")[0], "deploy that change");
-    assert_eq!(nodes.deploy(&options), Ending::Deployed);
-    assert_eq!(
-        describe(&nodes.copy(2, "web")),
-        describe(&options.directory)
-    );
+    let pointer = nodes.begin(&options);
+    for id in 0..3 {
+        assert_eq!(nodes.ending(&pointer), None);
+        nodes.settle_on(&[id]);
+        assert_eq!(
+            describe(&nodes.copy(id, "web")),
+            describe(&options.directory)
+        );
+    }
+    assert_eq!(nodes.ending(&pointer), Some(Ending::Deployed));
 }
 
 #[test]

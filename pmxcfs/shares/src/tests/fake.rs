@@ -172,6 +172,8 @@ pub(super) struct Machine {
     pub(super) unwatched: BTreeSet<String>,
     /// Whether systemd shows the other watches as crashed, and about to start again.
     pub(super) are_watches_restarting: bool,
+    /// For how many seconds the watches were down before their present run, unless that is the first since the boot.
+    pub(super) downtime: Option<u64>,
     /// By the name of its unit.
     pub(super) programs: BTreeMap<String, Program>,
 }
@@ -304,16 +306,19 @@ impl Systemd for Fake {
                 let is_stopped = machine
                     .unwatched
                     .contains(share.trim_end_matches(".service"));
-                return Ok(Unit::parse(
-                    name,
-                    if is_stopped {
-                        "ActiveState=inactive"
-                    } else if machine.are_watches_restarting {
-                        "ActiveState=activating\nSubState=auto-restart"
-                    } else {
-                        "ActiveState=active"
-                    },
-                ));
+                let state = if is_stopped {
+                    "inactive"
+                } else if machine.are_watches_restarting {
+                    "activating\nSubState=auto-restart"
+                } else {
+                    "active"
+                };
+                let (ended, started) = machine.downtime.map_or((0, 1), |time| (1, 1 + time));
+                let shown = format!(
+                    "ActiveState={state}\nActiveExitTimestampMonotonic={ended}000000\n\
+                     ActiveEnterTimestampMonotonic={started}000000"
+                );
+                return Ok(Unit::parse(name, &shown));
             }
             let program = machine.programs.get(name);
             let shown = program.map_or("LoadState=not-found".to_owned(), Program::properties);

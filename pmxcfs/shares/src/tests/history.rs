@@ -126,6 +126,19 @@ fn list_catches_up_with_a_restore_and_a_release_that_keeps_none() {
 }
 
 #[test]
+fn list_keeps_a_failure_that_a_release_without_one_has_set_back() {
+    let mut nodes = Nodes::deployed();
+    let (cluster, records) = (nodes.hosts[1].cluster.clone(), Records::new("web"));
+    let stored = records.history().read(&*cluster).unwrap().unwrap();
+    nodes.deploy(&nodes.files("wrong"));
+    records.history().write(&*cluster, &stored).unwrap();
+    nodes.round(&[0]);
+    // Its next deploy replaces that record.
+    records.last_deploy().remove(&*cluster).unwrap();
+    assert_eq!(nodes.results(), "deployed deployed* failed");
+}
+
+#[test]
 fn undo_skips_failures_goes_further_each_time_and_opens_nothing() {
     let mut nodes = Nodes::deployed();
     let first = nodes.files("first");

@@ -167,11 +167,18 @@ impl Nodes {
     pub(super) fn clean_up(&self, id: usize, share: &str) {
         let agent = Agent::new(&self.hosts[id], share, STAY_UP).unwrap();
         agent.after_exit().unwrap();
+        self.world().machines[id].downtime = Some(5);
     }
 
     pub(super) fn stop_watch(&mut self, id: usize, share: &str) {
         self.watches.insert((id, share.to_owned()), None);
         self.world().machines[id].unwatched.insert(share.to_owned());
+        self.clean_up(id, share);
+    }
+
+    /// The watch starts again with its next step.
+    pub(super) fn restart_watch(&mut self, id: usize, share: &str) {
+        self.watches.insert((id, share.to_owned()), None);
         self.clean_up(id, share);
     }
 
@@ -185,7 +192,7 @@ impl Nodes {
     pub(super) fn boot(&mut self, id: usize) {
         shares::put_back(&self.hosts[id]).unwrap();
         let machine = &mut self.world().machines[id];
-        machine.is_off = false;
+        (machine.is_off, machine.downtime) = (false, None);
         machine
             .programs
             .values_mut()

@@ -42,8 +42,9 @@ fn edited_copy_is_reported_within_a_minute_and_restored_on_request() {
     assert_eq!(nodes.exit_code("web"), Some(1));
     assert!(nodes.problems("web")[0].contains("copy-0-web/mine"));
     nodes.retry("web");
-    // All watches see the record, since it comes with an event.
-    nodes.round(&[2]);
+    // The first turn ends before the third node has seen the request.
+    nodes.settle_on(&[0]);
+    assert_eq!(nodes.exit_code("web"), None);
     nodes.settle();
     nodes.assert_all_have("web", "old");
     assert_eq!(nodes.problems("web"), [""; 0]);

@@ -30,12 +30,14 @@ use crate::{
     records::{Record, Report, Reported, Turns, last_deploy::LastDeploy},
     say,
     source::Kind,
-    systemd::hook::public_message,
+    systemd::{hook::public_message, unit::Unit},
     view::{self, read_turns},
 };
 
 /// How often the copy is compared with the good files. An edit is to show within a minute.
 const READ_COPY_EVERY: Duration = Duration::from_secs(45);
+/// A watch that was down for less was only restarted. After a longer time, an admin may have stopped a unit meanwhile.
+const BRIEFLY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
@@ -123,17 +125,46 @@ impl Agent {
     /// Finds out whether a turn is due at the start.
     pub(crate) fn start(&mut self) -> Result<()> {
         self.report.has_check = self.service.has_check()?;
-        if !self.share.has_copy() {
+        let downtime = self.watch()?.downtime();
+        if downtime.is_some_and(|downtime| downtime < BRIEFLY) {
+            self.recall_interrupted()?;
+        }
+        let Some(copy) = &self.share.copy else {
             // A restart of such a watch is how an admin has always retried.
             self.schedule.begin_anew();
             return Ok(());
-        }
+        };
         self.report.answers_surveys = true;
         let files = self.share.digest(&self.host)?;
+        let Some(good) = self.share.accepted(&self.host, &files)? else {
+            return Ok(());
+        };
         let is_down =
             self.service.describe(&mut self.report).is_ok() && self.report.state == Reported::Down;
-        if self.share.copy_has(&self.host, &files)? && !is_down {
+        let copy = copy.lock()?;
+        let is_due = match copy.first_edit(&good)? {
+            None => is_down,
+            // Nobody has agreed to lose the edits, so only a node that returns without its service gives them up.
+            Some(_) => copy.is_lost() || is_down && downtime.is_none(),
+        };
+        if !is_due {
             self.schedule = Schedule::new(&self.host.node, Some(files));
+        }
+        Ok(())
+    }
+
+    fn watch(&self) -> Result<Unit> {
+        let name = format!("{}.service", watch_of(&self.share.name));
+        self.host.systemd.unit(&name)
+    }
+
+    /// Finds the units that have exited in a turn which the last watch has not ended. systemd may have forgotten them.
+    fn recall_interrupted(&mut self) -> Result<()> {
+        let begun = self.share.records.begun.read(self.cluster())?;
+        if let Some(own) = begun.filter(|begun| begun.node == self.host.node) {
+            self.service.left_down.extend(own.running);
+            // The first step reports a unit that is missing.
+            self.service.note_left_down().ok();
         }
         Ok(())
     }
@@ -151,11 +182,7 @@ impl Agent {
             return Ok(());
         }
         let slot = self.share.records.report(&self.host.node);
-        let watch = self
-            .host
-            .systemd
-            .unit(&format!("{}.service", watch_of(&self.share.name)))?;
-        if !self.share.has_copy() && watch.get("UnitFileState") == "disabled" {
+        if !self.share.has_copy() && self.watch()?.get("UnitFileState") == "disabled" {
             return slot.remove(cluster);
         }
         let Some(mut report) = slot.read(cluster)? else {
@@ -163,7 +190,9 @@ impl Agent {
         };
         (report.state, report.knocks) = (Reported::Unwatched, false);
         report.detail.clear();
-        slot.write(cluster, &report)
+        self.share
+            .records
+            .write_report(cluster, &self.host.node, &report)
     }
 
     /// The shared files may have changed.
@@ -261,8 +290,7 @@ impl Agent {
         if is_writable {
             self.share
                 .records
-                .report(&self.host.node)
-                .write(cluster, &self.report)?;
+                .write_report(cluster, &self.host.node, &self.report)?;
         }
         self.is_reported = is_writable;
         observed
@@ -318,10 +346,14 @@ impl Agent {
         self.digest = (!files.is_revision()).then(|| files.clone());
         let turns = read_turns(self.cluster(), &self.share.name)?;
         let members = self.cluster().members()?;
-        let needs_repair = self.report.state == Reported::Down && !self.report.is_idle
-            || self.report.edited.is_some();
+        let is_repair = |retry: &Record| match self.report.edited {
+            // The admin has seen only the edits of those nodes.
+            Some(_) => retry.names(&self.host.node),
+            None => self.report.state == Reported::Down && !self.report.is_idle,
+        };
+        let retry = turns.failed.as_ref().filter(|failed| failed.is_retry());
         let is_behind = self.share.has_copy() && self.report.files.as_ref() != Some(&files);
-        if is_behind || needs_repair && turns.failed.as_ref().is_some_and(Record::is_retry) {
+        if is_behind || retry.is_some_and(is_repair) {
             self.schedule.make_due();
         }
         let last = self.last_turn(&files, &turns, &members)?;
@@ -392,12 +424,10 @@ impl Agent {
         self.recall_left_down(&seen.turns)?;
         let is_idle = self.service.is_stopped_now()?;
         // As after a rejected change was undone, or after another watch of the group has taken the turn.
-        if (is_idle || self.report.state == Reported::Up)
-            && self.share.copy_has(&self.host, &files)?
-        {
+        if (is_idle || self.report.state == Reported::Up) && self.has_files(&seen)? {
             match is_idle {
                 true => self.clear_obsolete(&seen)?,
-                false => self.share.records.clear(self.cluster())?,
+                false => self.share.records.clear(self.cluster(), &seen.turns)?,
             }
             self.schedule.end(End::Done, &files);
             return Ok(());
@@ -436,6 +466,18 @@ impl Agent {
             None => {}
         }
         taken
+    }
+
+    /// Whether a turn has accepted these files already. Edits of the copy count only if the admin has asked for a retry.
+    fn has_files(&self, seen: &Seen) -> Result<bool> {
+        let good = self.share.accepted(&self.host, &seen.files)?;
+        let Some((copy, good)) = self.share.copy.as_ref().zip(good) else {
+            return Ok(false);
+        };
+        let (copy, mut failed) = (copy.lock()?, seen.turns.failed.iter());
+        let is_repair =
+            failed.any(|it| it.is_retry() && it.names(&self.host.node)) || copy.is_lost();
+        Ok(!is_repair || copy.first_edit(&good)?.is_none())
     }
 
     /// This share and those that join its turn.

@@ -18,6 +18,8 @@ enum Due {
     /// It has worked, or the pointer names other files by now.
     Forget,
     SetBack(Box<LastDeploy>),
+    /// It has failed, and the list of deploys lacks that. A watch of release 0.1.7 keeps no list.
+    Note,
 }
 
 /// Concludes a deploy if that is due, and takes the lock only then.
@@ -37,8 +39,9 @@ pub(crate) fn conclude(cluster: &dyn Cluster, name: &str) -> Result<()> {
 pub(crate) fn conclude_locked(cluster: &dyn Cluster, name: &str) -> Result<()> {
     source::finish_first_deploy(cluster, name)?;
     match due(cluster, name)? {
-        None => Ok(()),
-        Some(Due::Forget) => source::forget_last_deploy(cluster, name),
+        None => return Ok(()),
+        Some(Due::Forget) => return source::forget_last_deploy(cluster, name),
+        Some(Due::Note) => {}
         Some(Due::SetBack(deploy)) => {
             deploy.write(cluster, name)?;
             let mut before = deploy.before.iter();
@@ -48,9 +51,11 @@ pub(crate) fn conclude_locked(cluster: &dyn Cluster, name: &str) -> Result<()> {
                 is_ended: true,
                 ..*deploy
             };
-            ended.write(cluster, name)
+            ended.write(cluster, name)?;
         }
     }
+    source::save_history(cluster, name);
+    Ok(())
 }
 
 fn due(cluster: &dyn Cluster, name: &str) -> Result<Option<Due>> {
@@ -61,7 +66,10 @@ fn due(cluster: &dyn Cluster, name: &str) -> Result<Option<Due>> {
     let is_set_back = deploy.failure_behind(&files).is_some();
     if deploy.is_ended {
         let is_news = is_set_back || deploy.before.is_none() && deploy.covers(&files);
-        return Ok((!is_news).then_some(Due::Forget));
+        return Ok(match is_news {
+            true => source::is_history_behind(cluster, name)?.then_some(Due::Note),
+            false => Some(Due::Forget),
+        });
     }
     if !is_set_back && !deploy.covers(&files) {
         return Ok(Some(Due::Forget));

@@ -113,6 +113,9 @@ impl Turn<'_> {
                     continue;
                 }
             }
+            part.record.running = self
+                .service
+                .with_shares(slice::from_ref(&part.share), |it| it.stamps_if_forgotten())?;
             version = part.share.records.begin(self.cluster(), &part.record)?;
             if part
                 .share
@@ -226,12 +229,11 @@ impl Turn<'_> {
         self.accept(parts, read, evidence, version)?;
         // Only now, since a crash until here would still put the previous files back.
         retry_while_locked(self.host, self.locks, |cluster| {
-            for (Part { share, .. }, report) in parts.iter().zip(&reports) {
+            for (Part { share, turns, .. }, report) in parts.iter().zip(&reports) {
                 share
                     .records
-                    .report(&self.host.node)
-                    .write(cluster, report)?;
-                share.records.clear(cluster)?;
+                    .write_report(cluster, &self.host.node, report)?;
+                share.records.clear(cluster, turns)?;
             }
             Ok(())
         })?;
@@ -388,6 +390,7 @@ impl Turn<'_> {
         let mut record = Record {
             why: why.to_owned(),
             left_down: self.service.left_down.clone(),
+            running: Vec::new(),
             ..part.record.clone()
         };
         // Without that, the advice is only less exact.

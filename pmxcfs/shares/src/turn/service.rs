@@ -159,6 +159,12 @@ impl Service {
         Ok(())
     }
 
+    /// The stamps by which the units that should run are known once systemd has forgotten them.
+    pub(crate) fn stamps_if_forgotten(&self) -> Result<Vec<String>> {
+        let units = self.units_by(|name| self.host.systemd.recent_unit(name))?;
+        Ok(units.iter().map(Unit::stamp_if_forgotten).collect())
+    }
+
     /// Counts the units that have exited by themselves as failed. That is right after a turn which has gone wrong.
     pub(crate) fn note_left_down(&mut self) -> Result<()> {
         // The first round may find a unit whose parts count only in the second.

@@ -692,12 +692,6 @@ impl Join<'_> {
 
 /// The last steps after a successful join; their errors do not roll it back.
 pub(crate) fn finish(host: &Host, machine: &dyn Machine) {
-    let name = host.name.to_string();
-    if let Err(error) = pmxcfs_shares::forget_earlier_installation(&host.paths.pve(""), &name) {
-        machine.report(&format!(
-            "warning: 'pmxcfs shares' may show services that this host lacks: {error:#}"
-        ));
-    }
     let names = services::api_names(host.has_proxmox_ve());
     machine.report(&match host.has_proxmox_ve() {
         true => format!("generated new node certificate, restart {names}"),

@@ -8,7 +8,7 @@ use pmxcfs_client::messages::waiting;
 
 use super::wanted::{Origin, Wanted};
 use crate::{
-    commands::shares::take_lock,
+    cluster::take_lock,
     files::{
         Digest,
         rules::{RULES_FILE, Rules},

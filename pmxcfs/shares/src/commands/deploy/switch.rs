@@ -8,8 +8,8 @@ use super::{
     wanted::pointer_to,
 };
 use crate::{
-    cluster::{Cluster, Priority, log},
-    commands::{retention::make_room, shares::take_lock},
+    cluster::{Cluster, Priority, log, take_lock},
+    commands::retention::make_room,
     files::Digest,
     host::Host,
     options::DeployOptions,
@@ -106,19 +106,14 @@ fn record(host: &Host, name: &str, proposal: &Proposal, snapshot: &Snapshot) -> 
 
 /// To deploy files again is to ask for a retry, if they have failed on a node, or no longer work there.
 fn try_again(cluster: &dyn Cluster, name: &str, snapshot: &Snapshot, files: &Digest) -> Result<()> {
-    let mut nodes = snapshot.view_of(files).nodes.into_iter();
-    let stuck = nodes.find(|node| match node.state {
+    let mut stuck = snapshot.view_of(files).nodes;
+    stuck.retain(|node| match node.state {
         State::Down => node.has_present_files,
         state => matches!(state, State::Failed | State::Edited),
     });
-    let Some(stuck) = stuck else {
-        return Ok(());
-    };
-    let record = snapshot.turns.failed.clone().unwrap_or(Record {
-        node: stuck.node,
-        ..Record::default()
-    });
-    Records::new(name).fail(cluster, &record.into_retry())
+    let last = snapshot.turns.failed.clone().filter(|_| !stuck.is_empty());
+    let retry = Record::retry(last, stuck.into_iter().map(|node| node.node).collect());
+    retry.map_or(Ok(()), |retry| Records::new(name).fail(cluster, &retry))
 }
 
 /// Replaces the pointer, and notes that in the cluster log. The caller has the share's lock.
