@@ -16,7 +16,8 @@
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
 #                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (docs/deploy.md,
-#                   random deploys and faults), 'rollout-times' (times of deploys and rollouts; not run by default) or
+#                   random deploys and faults), 'deploy-accidents' (bad sources, edits, ways back and lost hosts),
+#                   'rollout-times' (times of deploys and rollouts; not run by default) or
 #                   'unpackaged' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
@@ -45,7 +46,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox major access guest demo watchdog services shares programs campaign deploy unpackaged"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox major access guest demo watchdog services shares programs campaign deploy deploy-accidents unpackaged"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;

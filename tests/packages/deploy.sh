@@ -2,7 +2,7 @@
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
-three_hosts ansible-core bind9 bind9-dnsutils cron curl git keepalived nginx openssl python3
+three_hosts ansible-core bind9 bind9-dnsutils certbot cron curl dnsmasq git keepalived nginx openssl pebble python3
 
 # A copy has no set-ID bits, and Debian's /etc/bind has one.
 describe='find . -name .git -prune -o -name rndc.key -prune -o -printf "%p %y %M %u:%g %l\n" -type f -exec sha256sum {} + |
@@ -68,6 +68,9 @@ check "the recipe works" n1 "$(play /root/play/site.yml)"
 same_as /srv/nginx /etc/nginx
 everywhere "the site has the new password" "$(serves played 200)"
 check "a second run changes nothing" n1 "$(play /root/play/site.yml) && grep changed=0 /root/play.log"
+check "another node deploys" n2 'pmxcfs deploys get nginx /root/other && echo "# other" >>/root/other/nginx.conf && pmxcfs deploy nginx /root/other'
+check "the playbook does not undo that" n1 "! $(play /root/play/site.yml) && grep 'would undo the change' /root/play.log &&
+    grep '# other' /etc/nginx/nginx.conf"
 
 log "scripts"
 for each in $all; do check "they are shared on $each" "$each" "set -e; $(recipe deploy.md Scripts)"; done
@@ -82,9 +85,33 @@ for each in $all; do
     check "cron on $each" "$each" "set -e; touch /etc/cron.d/of-$each; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 1)"
 done
 await 30 "the highest priority gets the address" n3 'ip address | grep 10.0.0.101'
-await 30 "no other host keeps it" n1 '! ip address | grep 10.0.0.101'
+for each in n1 n2; do await 30 "no other host keeps it" $each '! ip address | grep 10.0.0.101'; done
+check "a change is deployed" n1 'pmxcfs deploys get keepalived /root/keepalived && sed -i s/0.101/0.102/ /root/keepalived/keepalived.conf &&
+    pmxcfs deploy keepalived /root/keepalived'
+await 30 "the same host gets the new address" n3 'ip address | grep 10.0.0.102'
+everywhere "each has its own priority" 'grep -x "priority 10$(hostname | tr -d n)" /etc/keepalived/local.conf'
 check "a job is deployed" n2 "set -e; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 2)"
 everywhere "it is next to the host's own" 'test -e /etc/cron.d/cluster-backup -a -e /etc/cron.d/of-$(hostname)'
+check "another one follows" n2 'echo "* * * * * root touch /run/cron-ran" >/srv/cron/cluster-mark && pmxcfs deploy cron /srv/cron'
+
+log "a certificate"
+start_acme_server
+own_block() { recipe_block deploy.md 'A certificate' "$1"; }
+block() { recipe_block services.md 'A certificate' "$1"; }
+check "one node gets it" n1 "set -e; $(own_block 1; block 2)"
+for each in $all; do check "it is shared on $each" "$each" "set -e; $(block 3 | sed '/postconf/d; s/ --unit postfix//')"; done
+check "a site uses it" n1 "set -e; $(own_block 2)"
+shown='openssl s_client -connect 127.0.0.1:443 -servername www.example.org </dev/null | openssl x509 -noout -issuer -fingerprint'
+uses_it="test \"\$($shown)\" = \"\$(openssl x509 -noout -issuer -fingerprint -in /etc/pve/tls/site.pem)\" && $shown | grep Pebble"
+everywhere "nginx has it" "$uses_it"
+everywhere "the site keeps port 80" 'curl -sf -H "Host: www.example.org" 127.0.0.1 | grep "Welcome to nginx"'
+on n2 'ln -s /dev/null /etc/nginx/modules-enabled/50-packaged.conf'
+check "another node renews it" n3 'sed /checkend/d /opt/scripts/renew >/root/renew && pmxcfs lock renew -- sh -e /root/renew && pmxcfs shares wait tls'
+everywhere "nginx has the new one" "$uses_it"
+check "the renewal has left a package's link alone" n2 'rm /etc/nginx/modules-enabled/50-packaged.conf'
+everywhere "cron has run the job meanwhile" 'test -e /run/cron-ran'
+check "the site does without it again" n1 'rm /srv/site/conf.d/tls.conf && pmxcfs deploy nginx /srv/site'
+for each in $all; do on "$each" 'pmxcfs unshare tls' >/dev/null; done
 
 seed=${PACKAGES_SEED:-1} rounds=${PACKAGES_ROUNDS:-24}
 log "campaign with seed $seed"

@@ -148,25 +148,16 @@ rolled_out nginx
 check "the password opens the site" n2 'curl -sf -u admin:secret 127.0.0.1:8082 && ! curl -sf 127.0.0.1:8082'
 
 log "a certificate for nginx and Postfix"
-# Pebble validates at the address of n3, whichever node has asked.
-on n1 'cat >/root/pebble.json' <<'END'
-{"pebble": {"listenAddress": "10.0.0.11:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
-    "certificate": "/root/pebble.crt", "privateKey": "/root/pebble.key"}}
-END
-check "a local ACME server starts" n1 "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -keyout /root/pebble.key -out /root/pebble.crt &&
-    systemd-run --quiet --unit acme-names dnsmasq -k -C /dev/null -p 5303 --no-resolv --pid-file= --address=/example.org/${network}3 --local=/example.org/ &&
-    systemd-run --quiet --unit pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 pebble -config /root/pebble.json -dnsserver 127.0.0.1:5303"
-await 30 "it answers" n1 "curl -sk https://${network}1:14000/dir"
+start_acme_server
 for each in $all; do
-    on "$each" "printf 'server = https://${network}1:14000/dir\nno-verify-ssl = true\n' >>/etc/letsencrypt/cli.ini"
     check "nginx is shared" "$each" "set -e; $(recipe services.md nginx)"
     check "scripts are shared" "$each" "set -e; $(recipe deploy.md Scripts)"
 done
-# The recipe has three blocks of commands: for one node, for each node, and for one node again.
+# The recipe has four blocks of commands, of which the third is for each node.
 block() { recipe_block services.md 'A certificate' "$1"; }
-check "one node gets the certificate" n1 "set -e; $(block 1)"
-for each in $all; do check "it is shared" "$each" "set -e; $(block 2)"; done
-check "a site uses it" n1 "set -e; $(block 3)"
+check "one node gets the certificate" n1 "set -e; $(block 1; block 2)"
+for each in $all; do check "it is shared" "$each" "set -e; $(block 3)"; done
+check "a site uses it" n1 "set -e; $(block 4)"
 rolled_out nginx
 fingerprint='openssl x509 -noout -fingerprint'
 all_use_it() {

@@ -84,6 +84,21 @@ await_file() {
     return 1
 }
 
+# start_acme_server: for certbot on all hosts. It validates at the address of n3, whichever node has asked.
+start_acme_server() {
+    on n1 'cat >/root/pebble.json' <<'END'
+{"pebble": {"listenAddress": "10.0.0.11:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
+    "certificate": "/root/pebble.crt", "privateKey": "/root/pebble.key"}}
+END
+    check "a local ACME server starts" n1 "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -keyout /root/pebble.key -out /root/pebble.crt &&
+        systemd-run --quiet --unit acme-names dnsmasq -k -C /dev/null -p 5303 --no-resolv --pid-file= --address=/example.org/${network}3 --local=/example.org/ &&
+        systemd-run --quiet --unit pebble -E PEBBLE_VA_NOSLEEP=1 -E PEBBLE_WFE_NONCEREJECT=0 pebble -config /root/pebble.json -dnsserver 127.0.0.1:5303"
+    await 30 "it answers" n1 "curl -sk https://${network}1:14000/dir"
+    for each in $all; do
+        on "$each" "printf 'server = https://${network}1:14000/dir\nno-verify-ssl = true\n' >>/etc/letsencrypt/cli.ini"
+    done
+}
+
 # three_hosts PACKAGE...: a cluster of new hosts with those packages
 three_hosts() {
     log "three hosts with the services"
