@@ -91,7 +91,8 @@ pub(super) fn compare(present: &Listed, good: &Listing, rules: &Rules) -> Invent
 /// The paths whose contents are in neither listing, and would be lost when the copy gets the `new` files.
 pub(super) fn endangered(present: &Listed, good: Option<&Listing>, new: &Listing) -> Vec<PathBuf> {
     let mut lost = Vec::new();
-    for (path, entry) in &present.files.0 {
+    let changed = present.files.differences(new).into_iter();
+    for (path, entry) in changed.filter_map(|path| present.files.0.get_key_value(path)) {
         let known = [good, Some(new)].map(|known| known?.content(path));
         match entry.content {
             // No listing has a repository, which would go with its directory.

@@ -37,7 +37,8 @@ fn write_new<'a>(
     let now = UNIX_EPOCH + since_1970();
     let (mut moves, mut written) = (Vec::new(), Vec::new());
     target.create_dir(incoming)?;
-    for (path, entry) in &wanted.0 {
+    let different = present.differences(wanted).into_iter();
+    for (path, entry) in different.filter_map(|path| wanted.0.get_key_value(path)) {
         if present
             .0
             .get(path)
@@ -71,10 +72,10 @@ fn write_new<'a>(
 fn exchange(wanted: &Listing, present: &Listed, moves: &[(PathBuf, &Path)]) -> Result<()> {
     let target = &present.top;
     let (mut changed, mut adjusted) = (BTreeSet::new(), Vec::new());
-    for (path, old) in present.files.0.iter().rev() {
+    let different = present.files.differences(wanted).into_iter().rev();
+    for (path, old) in different.filter_map(|path| present.files.0.get_key_value(path)) {
         let is_directory = |content| content == Content::Directory;
         match wanted.0.get(path) {
-            Some(new) if new == old => {}
             Some(new) if can_become(old, new) => {
                 // A directory must not open while it has old files, nor stay open for new ones.
                 old.access

@@ -160,11 +160,8 @@ impl Listing {
     }
 
     /// The paths whose entries are not the same in both listings.
-    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> BTreeSet<&'a Path> {
-        let paths = self.0.keys().chain(other.0.keys()).map(PathBuf::as_path);
-        paths
-            .filter(|path| self.0.get(*path) != other.0.get(*path))
-            .collect()
+    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> Vec<&'a Path> {
+        differences(&self.0, &other.0)
     }
 
     /// Differs if names or bytes differ. Times, groups and modes do not count. `name` is that of the shared directory.
@@ -180,6 +177,28 @@ impl Listing {
             digest if more.is_empty() => digest,
             digest => format!("{digest}{MORE}{}", hash(name, &more)),
         })
+    }
+}
+
+/// The paths whose entries are not the same in both maps, in their order. Comparing two paths is slow, so this walks along
+/// both instead of looking each path up.
+pub(crate) fn differences<'a, T: PartialEq>(
+    one: &'a BTreeMap<PathBuf, T>,
+    other: &'a BTreeMap<PathBuf, T>,
+) -> Vec<&'a Path> {
+    let (mut ones, mut others) = (one.iter().peekable(), other.iter().peekable());
+    let mut found = Vec::new();
+    loop {
+        let differing = match (ones.peek().copied(), others.peek().copied()) {
+            (None, None) => return found,
+            (Some(one), Some(other)) if one.0 == other.0 => {
+                others.next();
+                ones.next().filter(|_| one.1 != other.1)
+            }
+            (Some(one), other) if other.is_none_or(|other| one.0 < other.0) => ones.next(),
+            _ => others.next(),
+        };
+        found.extend(differing.map(|(path, _)| path.as_path()));
     }
 }
 

@@ -67,8 +67,13 @@ pub(crate) fn walk(
         }
         visit(&path, &found)?;
         if is_directory {
-            let names = if_present_in(top, &path, top.names(&path))?.unwrap_or_default();
-            let names = names.iter().filter(|name| !scope.ignores(&path, name));
+            let mut names = if_present_in(top, &path, top.names(&path))?.unwrap_or_default();
+            // Paths that come in their order are far quicker to put into a map.
+            names.sort_unstable();
+            let names = names
+                .iter()
+                .rev()
+                .filter(|name| !scope.ignores(&path, name));
             waiting.extend(names.map(|name| path.join(name)));
         }
     }

@@ -1,13 +1,13 @@
 //! What differs between two revisions.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use corosync_os::text::one_line;
 use serde::Serialize;
 use similar::TextDiff;
 
 use crate::{
-    files::rules::Rules,
+    files::{differences, rules::Rules},
     source::revision::{Kind, Member, Revision},
 };
 
@@ -35,7 +35,7 @@ pub(crate) fn between(
     rules: &Rules,
     with_diff: bool,
 ) -> Vec<Change> {
-    let paths = BTreeSet::from_iter(old.0.keys().chain(new.0.keys())).into_iter();
+    let paths = differences(&old.0, &new.0).into_iter();
     let changes = paths.filter_map(|path| match (old.0.get(path), new.0.get(path)) {
         (Some(old), None) if rules.excludes(path, old.is_directory()) => Some(Change {
             change: "exclude",

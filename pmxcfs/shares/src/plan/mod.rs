@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use self::changes::Change;
 use crate::{
-    files::{rules::Rules, walk::is_hidden},
+    files::{differences, rules::Rules, walk::is_hidden},
     options::Reason,
     records::survey::{Edit, Finding, How, Inventory},
     source::revision::{Member, Revision},
@@ -191,7 +191,8 @@ impl Plan {
     }
 
     fn add_readers(&mut self, facts: &Facts<'_>) {
-        for (path, old) in &facts.old.0 {
+        let changed = differences(&facts.old.0, &facts.new.0).into_iter();
+        for (path, old) in changed.filter_map(|path| facts.old.0.get_key_value(path)) {
             let Some((shift, new)) =
                 readers::shift(facts.new, path, old).zip(facts.new.0.get(path))
             else {
@@ -225,13 +226,12 @@ impl Plan {
         let Some(previous) = earlier.first() else {
             return;
         };
-        for path in BTreeSet::from_iter(previous.0.keys().chain(facts.old.0.keys())) {
+        for path in differences(&previous.0, &facts.old.0) {
             let [before, old, new] =
                 [previous, facts.old, facts.new].map(|revision| revision.0.get(path));
             let is_directory = old.or(before).is_some_and(Member::is_directory);
             let mut states = earlier.iter().map(|revision| revision.0.get(path));
-            if before != old
-                && !facts.rules.excludes(path, is_directory)
+            if !facts.rules.excludes(path, is_directory)
                 && states.any(|state| returns_to(state, old, new))
             {
                 let path = changes::shown(path, is_directory);

@@ -80,16 +80,16 @@ impl Revision {
 
     /// Lists the members as a copy on this host will have them. Fails if the host lacks a user or a group.
     pub(crate) fn list(&self, visit: Visit<'_>) -> Result<Listing> {
-        let (mut listing, mut owners) = (Listing::default(), Owners::default());
+        let (mut entries, mut owners) = (Vec::new(), Owners::default());
         for (path, member) in &self.0 {
             let content = member.content();
             let access = member.access(&mut owners);
             let access = access.with_context(|| format!("cannot copy '{}'", path.display()))?;
             let entry = Entry { content, access };
             visit(path, &entry, &member.data)?;
-            listing.0.insert(path.clone(), entry);
+            entries.push((path.clone(), entry));
         }
-        Ok(listing)
+        Ok(Listing(entries.into_iter().collect()))
     }
 }
 
