@@ -50,6 +50,8 @@ check "a typo is rejected under the admin's path" n1 'cp -a /srv/bind /root/typo
 log "a git checkout"
 check "the recipe works" n1 "set -e; git config --global user.name Alice; git config --global user.email alice@example.org
     $(recipe deploy.md 'A git checkout')"
+# Only the copies follow the rules.
+on n1 'chgrp www-data /srv/web/nginx/passwords && chmod 640 /srv/web/nginx/passwords'
 same_as /srv/web/nginx /etc/nginx
 everywhere "the site asks for its password" "$(serves change-me 200) && $(serves other 401)"
 everywhere "the secrets are private" 'stat -c "%a %U:%G" /etc/nginx/site.key /etc/nginx/passwords | xargs |
@@ -63,7 +65,9 @@ log "an Ansible playbook"
 on n1 'mkdir /root/play && cd /srv/web/nginx && cp sites-available/site site.pem site.key /root/play &&
     echo "alice:$(openssl passwd -6 played)" >/root/play/passwords'
 recipe deploy.md 'An Ansible playbook' | on n1 'cat >/root/play/site.yml'
-check "the share leaves git" n1 'pmxcfs deploy --force nginx /root/packaged'
+# Right after the deploy that removes the site, the playbook would seem to undo that.
+check "the share leaves git" n1 'pmxcfs deploy --force nginx /root/packaged &&
+    echo "# plain" >>/root/packaged/nginx.conf && pmxcfs deploy nginx /root/packaged'
 check "the recipe works" n1 "$(play /root/play/site.yml)"
 same_as /srv/nginx /etc/nginx
 everywhere "the site has the new password" "$(serves played 200)"
