@@ -25,8 +25,8 @@ use crate::{disk::Disk, engine::Engine, legacy::Legacy};
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
     Quorum(QuorumState),
-    /// These nodes have left the ring. The change of members follows, and the report of quorum only after a while.
-    NodesDown(Vec<u32>),
+    /// Nodes have left the ring. The change of members follows, and the report of quorum only after a while.
+    BrokenRing,
     Tally(Tally),
     /// The host has stood still.
     Absence,
@@ -131,7 +131,6 @@ pub(crate) struct Daemon {
     pub(crate) is_stalled: bool,
     /// According to the last change of quorum that it has read.
     pub(crate) is_quorate: bool,
-    ring: Vec<u32>,
     pub(crate) is_connected: bool,
     pub(crate) had_write_bits: bool,
     /// Whether it has a reason to run, other than its inbox and its timers.
@@ -230,7 +229,6 @@ impl Daemon {
             shown,
             is_stalled: false,
             is_quorate: false,
-            ring: Vec::new(),
             is_connected: true,
             had_write_bits: false,
             is_woken: true,
@@ -258,6 +256,8 @@ impl Daemon {
                     (was_quorate, regained) = (it.is_quorate, None);
                     first.push_back(input);
                 }
+                // Its report has been read by then.
+                Input::BrokenRing => {}
                 _ => rest.push_back(input),
             }
         }
@@ -349,16 +349,9 @@ impl Daemon {
         while let Some(input) = self.inbox.pop_front() {
             match &input {
                 Input::Quorum(_) if awaits_report => return self.inbox.push_front(input),
-                Input::Quorum(it) => {
-                    (self.is_quorate, self.ring) = (it.is_quorate, it.ring.clone())
-                }
-                Input::NodesDown(nodes) => {
-                    // As in the real shell, it is no news if a later report has been read.
-                    if !self.is_quorate || !nodes.iter().any(|it| self.ring.contains(it)) {
-                        continue;
-                    }
-                    awaits_report = true;
-                }
+                Input::Quorum(it) => self.is_quorate = it.is_quorate,
+                Input::BrokenRing if !self.is_quorate => continue,
+                Input::BrokenRing => awaits_report = true,
                 Input::Disconnected => self.is_quorate = false,
                 Input::Connected(_) => self.is_connected = true,
                 Input::Message(from, _) => _ = self.heard.insert(*from),

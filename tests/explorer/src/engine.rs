@@ -103,7 +103,7 @@ impl Engine {
         };
         match input {
             Input::Quorum(quorum) => core.handle_quorum(now, quorum),
-            Input::NodesDown(_) => core.handle_broken_ring(now),
+            Input::BrokenRing => core.handle_broken_ring(now),
             Input::Tally(tally) => core.handle_tally(tally),
             Input::Absence => core.handle_absence(),
             Input::Disconnected => core.handle_disconnected(now),

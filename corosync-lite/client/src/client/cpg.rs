@@ -207,6 +207,12 @@ impl Receiver {
         std::mem::take(&mut self.rings.has_skipped)
     }
 
+    /// The sequence number of the last ring that was announced. A change of members comes before the announcement of its ring.
+    #[must_use]
+    pub fn last_ring(&self) -> Option<u64> {
+        self.rings.last
+    }
+
     /// The node and process IDs of the senders whose messages have arrived in part, and the bytes so far.
     pub fn unfinished(&self) -> impl Iterator<Item = ((u32, u32), usize)> {
         let all = self.unfinished.0.iter();

@@ -578,7 +578,7 @@ impl Link {
             let Some(receiver) = self.member(group) else {
                 return Ok(false);
             };
-            let taken = receiver.take();
+            let (taken, announced) = (receiver.take(), receiver.last_ring());
             if receiver.take_skipped_ring() && group == GroupName::Config {
                 events.push(GroupEvent::Confchg {
                     group,
@@ -605,7 +605,10 @@ impl Link {
                 }
                 cpg::Event::Confchg { .. } => {}
             }
-            if self.is_quorate && self.regained.is_none() && precedes_quorum(&event, &self.ring) {
+            if self.is_quorate
+                && self.regained.is_none()
+                && precedes_quorum(&event, announced, self.ring_seq)
+            {
                 events.push(GroupEvent::BrokenRing);
             }
             if group == GroupName::Config && self.was_absent(&event) {
@@ -621,11 +624,13 @@ impl Link {
     }
 }
 
-/// Whether an event shows that nodes have left the `ring` of the last quorum event. Corosync reports that
-/// to groups first.
-fn precedes_quorum(event: &cpg::Event, ring: &[u32]) -> bool {
-    let is_news = |it: &Address| it.reason == Reason::NodeDown && ring.contains(&it.nodeid);
-    matches!(event, cpg::Event::Confchg { left, .. } if left.iter().any(is_news))
+/// Whether an event shows that nodes have left the ring for which quorum was last `reported`. Corosync tells groups of
+/// that first. But a daemon that was paused reads all reports first, and the ring that was `announced` to the group is
+/// then an older one.
+fn precedes_quorum(event: &cpg::Event, announced: Option<u64>, reported: u64) -> bool {
+    let is_down = |it: &Address| it.reason == Reason::NodeDown;
+    announced.is_none_or(|it| it >= reported)
+        && matches!(event, cpg::Event::Confchg { left, .. } if left.iter().any(is_down))
 }
 
 /// The position for the return of quorum, which was `noticed` there: before the members of the majority
@@ -681,18 +686,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_loss_of_a_node_that_quorum_still_counts_precedes_it() {
-        let left = |nodeid, reason| cpg::Event::Confchg {
+    fn only_the_loss_of_a_node_after_the_last_report_precedes_quorum() {
+        let left = |reason| cpg::Event::Confchg {
             members: Vec::new(),
             left: vec![Address {
-                nodeid,
+                nodeid: 2,
                 pid: 9,
                 reason,
             }],
             joined: Vec::new(),
         };
-        assert!(precedes_quorum(&left(2, Reason::NodeDown), &[1, 2]));
-        assert!(!precedes_quorum(&left(3, Reason::NodeDown), &[1, 2]));
-        assert!(!precedes_quorum(&left(2, Reason::Leave), &[1, 2]));
+        for (announced, is_news) in [(4, false), (8, true), (12, true)] {
+            let precedes = precedes_quorum(&left(Reason::NodeDown), Some(announced), 8);
+            assert_eq!(precedes, is_news, "{announced}");
+        }
+        assert!(!precedes_quorum(&left(Reason::Leave), Some(8), 8));
     }
 }

@@ -86,7 +86,7 @@ impl Cluster {
         let listed = daemon.listed.iter();
         let (down, rest): (Vec<MemberId>, Vec<_>) = listed.partition(|it| lost.contains(&it.node));
         if !down.is_empty() {
-            daemon.receive(Input::NodesDown(down.iter().map(|it| it.node).collect()));
+            daemon.receive(Input::BrokenRing);
             daemon.list(&rest);
         }
     }

@@ -116,9 +116,6 @@ impl UpToDate {
         }
         // The others may go on before the leader's tree has arrived here.
         self.is_up_to_date &= evidence.has_leading_tree;
-        // A paused daemon reads all reports before the changes of the group, so none may follow the break.
-        let is_member = |node: &u32| own.members().any(|it| it.node == *node);
-        self.is_report_outdated &= !self.reported.ring.iter().all(is_member);
         (self.evidence, self.is_settled) = (evidence, false);
     }
 
