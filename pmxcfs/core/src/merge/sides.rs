@@ -11,6 +11,7 @@ use super::{
     record,
 };
 use crate::{
+    layout::{Role, role},
     memdb::{Tree, TreeEntry, split},
     numbers::{TreeVersion, capped},
 };
@@ -294,7 +295,10 @@ impl<'a> Divergence<'a> {
         let is_unrelated = matches!(self.scope, Scope::Unverified { .. } | Scope::Status);
         let has_room = self.cluster.lookup(split(&pair.path).0).is_some();
         match (answer, pair.theirs) {
-            (Answer::Changed, Some(_)) => is_newer,
+            // One from before the fork counts as changed only for a doubt, and its node has written a later one since.
+            (Answer::Changed, Some(theirs)) => {
+                is_newer || theirs.changed() <= self.fork && role(&pair.path) == Role::LrmStatus
+            }
             (Answer::Changed, None) => (is_newer || is_unrelated) && has_room,
             // It has the content that it had before the fork.
             _ if self.is_own_change(own) => false,
