@@ -12,7 +12,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, btree_map::Entry},
-    ops::{Deref, DerefMut},
+    ops::{Deref, DerefMut, Range},
     sync::{
         Arc, Condvar, Mutex, MutexGuard, RwLock,
         atomic::{AtomicU64, Ordering},
@@ -74,6 +74,8 @@ pub(super) struct Use {
     pub(super) redirection: Redirection,
     /// Where its last write ended. Its descriptors show that position, unless they seek.
     pub(super) position: u64,
+    /// The bytes of its direct write, until that is answered.
+    pub(super) writing: Range<usize>,
 }
 
 impl Use {

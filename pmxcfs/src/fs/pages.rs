@@ -9,9 +9,26 @@
 //!
 //! Not every kernel drops the pages that a direct write concerns, and a reader can fill them again meanwhile. So if the
 //! kernel may have any, they are dropped before the write, which stores those that a mapping has changed, and after it.
-//! The last page is filled with zeros, so the kernel must not learn of a greater size before that either.
+//! The last page is filled with zeros, so the kernel must not learn of a greater size before that either. And a page
+//! that a mapping changes between the two may lack the write, which storing it must not undo.
 
-use super::{Attr, Fs, Halt, known::Known};
+use super::{Attr, Fs, Halt, known::Known, open::State};
+
+impl State {
+    /// The pages that a mapping has changed at this offset, with the direct writes that are under way.
+    pub(super) fn with_direct_writes(&self, offset: usize, pages: &[u8]) -> Vec<u8> {
+        let (published, mut pages) = (self.entry.data(), pages.to_vec());
+        let content = self.view.as_deref().unwrap_or(&published);
+        let limit = content.len().min(offset + pages.len());
+        for writing in self.handles.values().map(|it| &it.writing) {
+            let both = writing.start.max(offset)..writing.end.min(limit);
+            if !both.is_empty() {
+                pages[both.start - offset..both.end - offset].copy_from_slice(&content[both]);
+            }
+        }
+        pages
+    }
+}
 
 impl Known {
     /// Whether the writes of a handle with these flags are to bypass the pages.
@@ -54,12 +71,24 @@ impl Fs {
         self.open.file(handle).is_ok_and(|it| it.writes_directly)
     }
 
-    /// Records that a direct write to an inode begins, or is about to be answered. The kernel makes one at a time.
-    pub(crate) fn note_direct_write(&self, ino: u64, is_under_way: bool) {
+    /// Records that a direct write to an inode begins. The kernel makes one at a time.
+    pub(crate) fn begin_direct_write(&self, ino: u64) {
         let mut known = self.known();
-        let len = is_under_way.then(|| self.size_of(&known, ino));
+        let len = self.size_of(&known, ino);
         if let Some(it) = known.get_mut(ino) {
-            it.pages.valid_len = len;
+            it.pages.valid_len = Some(len);
+        }
+    }
+
+    /// Records that it is about to be answered.
+    pub(crate) fn end_direct_write(&self, ino: u64, handle: u64) {
+        if let Some(it) = self.known().get_mut(ino) {
+            it.pages.valid_len = None;
+        }
+        if let Ok(open) = self.open.file(handle)
+            && let Some(used) = open.file.state().handles.get_mut(&handle)
+        {
+            used.writing = 0..0;
         }
     }
 

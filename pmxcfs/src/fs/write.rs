@@ -110,6 +110,9 @@ impl Fs {
         {
             used.note_write(request.pid, position as u64, appends);
             awaits_round = used.redirection.begin_write();
+            if handle.writes_directly && !appends {
+                used.writing = offset..end;
+            }
         }
         if is_at_once {
             drop(state);
@@ -120,8 +123,11 @@ impl Fs {
             });
             return Ok(Some(Awaited { handle, occasion }));
         }
+        let is_mapped = request.placement == Placement::Mapped;
+        let page = is_mapped.then(|| state.with_direct_writes(offset, data));
+        let data = page.as_deref().unwrap_or(data);
         let (batch, base, view) = state.edit(handle.id, (self.clock)());
-        batch.is_mapped |= request.placement == Placement::Mapped;
+        batch.is_mapped |= is_mapped;
         match appends {
             true => batch.writes.append(data),
             false => batch.writes.write(base, offset, data),

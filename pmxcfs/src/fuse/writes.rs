@@ -26,7 +26,7 @@ impl Write {
     /// Does not block.
     pub(super) fn serve(self, data: &[u8]) {
         if self.is_direct {
-            self.fs.note_direct_write(self.ino, true);
+            self.fs.begin_direct_write(self.ino);
         }
         if !(self.is_direct && self.fs.has_pages(self.ino)) {
             return self.make(data);
@@ -66,7 +66,7 @@ impl Write {
 
     fn answer(self, result: Result<u32, FsError>) {
         if self.is_direct {
-            self.fs.note_direct_write(self.ino, false);
+            self.fs.end_direct_write(self.ino, self.request.handle);
         }
         reply::written(self.reply, result);
     }

@@ -51,7 +51,7 @@ fn greater_size_waits_until_the_old_pages_are_dropped() {
         let by_inode = fs.stat(number, 0, |_| false);
         [by_name, by_inode, fs.attr_for_read(number, reader.handle)].map(|it| it.map(|it| it.size))
     };
-    fs.note_direct_write(number, true);
+    fs.begin_direct_write(number);
     read(&fs, reader);
     assert_eq!(sizes(), [Ok(3), Ok(3), Ok(3)]);
     append(&fs, file, b"two").unwrap();
@@ -185,6 +185,18 @@ fn stores_are_published_by_any_handle_that_can_map() {
     assert_eq!(backend.content("f").unwrap(), "old");
     release(&fs, one);
     assert_eq!(backend.content("f").unwrap(), "new");
+}
+
+#[test]
+fn page_of_a_mapping_does_not_undo_a_write_that_is_under_way() {
+    let (_, fs) = with_file("f", b"abcdef");
+    let (mapped, file) = (open(&fs, "f", libc::O_RDWR), open(&fs, "f", libc::O_WRONLY));
+    write(&fs, file, 2, b"12");
+    write_as(&fs, mapped, (Placement::Mapped, 0), b"AbcdeF").unwrap();
+    assert_eq!(read(&fs, mapped), "Ab12eF");
+    fs.end_direct_write(ino(&fs, "f"), file.handle);
+    write_as(&fs, mapped, (Placement::Mapped, 0), b"AbCDeF").unwrap();
+    assert_eq!(read(&fs, mapped), "AbCDeF");
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod held;
 mod late;
 mod numbers;
 mod orders;
+mod racing;
 mod seen;
 
 use std::{
