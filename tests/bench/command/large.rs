@@ -23,6 +23,9 @@ pub(crate) struct Arguments {
     /// Let the nodes also send statistics, as pvestatd does
     #[arg(long)]
     statistics: bool,
+    /// Only let a third of the hosts fail, and boot one each second
+    #[arg(long)]
+    only_boots: bool,
     /// Give up on a cluster if an event takes longer
     #[arg(long, default_value_t = 300, value_name = "SECONDS")]
     limit: u64,
@@ -43,6 +46,7 @@ pub(crate) fn measure(arguments: Arguments) -> Result<()> {
         nodes: arguments.nodes.into(),
         guests: arguments.guests,
         has_statistics: arguments.statistics,
+        only_boots: arguments.only_boots,
         limit: Duration::from_secs(arguments.limit),
     };
     let sides = [arguments.baseline, arguments.candidate];

@@ -32,6 +32,8 @@ pub struct Plan {
     pub guests: usize,
     /// Whether the nodes also send statistics, as `pvestatd` does.
     pub has_statistics: bool,
+    /// Whether to leave out all events but the failure of a third of the hosts, and their boots one after the other.
+    pub only_boots: bool,
     /// A cluster fails if an event takes longer.
     pub limit: Duration,
 }
@@ -92,11 +94,44 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn events(mut self) -> Result<()> {
-        let nodes = self.plan.nodes;
-        let (begun, kept) = (now(), nodes - nodes / 3);
-        self.start(1..=nodes)?;
+        let begun = now();
+        self.start(1..=self.plan.nodes)?;
         let took = begun.elapsed().as_secs_f64();
         (self.note)("all daemons start: until all have saved", "s", took);
+        if !self.plan.only_boots {
+            self.restarts()?;
+            self.fail_third("a third fails, with its messaging daemons")?;
+            self.event("it boots at once", self.kept(), |run| {
+                run.third()
+                    .try_for_each(|id| run.cluster.start_corosync(id))?;
+                run.start(run.third())
+            })?;
+        }
+        self.fail_third("a third of the hosts lose both daemons")?;
+        self.boot_in_turn()?;
+        for (name, text) in [
+            ("members called slow", "this node is too slow"),
+            ("members in a degraded session", "too few nodes keep up"),
+        ] {
+            let hosts = self.cluster.lab.hosts().iter();
+            let count: usize = hosts.map(|it| it.log("pmxcfs").matches(text).count()).sum();
+            (self.note)(name, "times", count as f64);
+        }
+        Ok(())
+    }
+
+    /// How many nodes keep running while a third fails.
+    fn kept(&self) -> usize {
+        self.plan.nodes - self.plan.nodes / 3
+    }
+
+    fn third(&self) -> RangeInclusive<usize> {
+        self.kept() + 1..=self.plan.nodes
+    }
+
+    /// The events that leave the ring whole.
+    fn restarts(&mut self) -> Result<()> {
+        let nodes = self.plan.nodes;
         self.quiet("just after the start", AFTER_START)?;
         let usual = self.quiet("no event", QUIET)?;
 
@@ -112,34 +147,47 @@ impl Run<'_> {
             more / f64::from(1 << 20),
         );
 
-        self.event("a third is killed", kept, |run| {
-            let daemons: Result<Vec<_>> = (kept + 1..=nodes).map(|id| run.take(id)).collect();
+        self.event("a third is killed", self.kept(), |run| {
+            let daemons: Result<Vec<_>> = run.third().map(|id| run.take(id)).collect();
             in_parallel(daemons?, Pmxcfs::kill);
             Ok(())
         })?;
-        self.event("it returns, one by one", kept, |run| {
-            (kept + 1..=nodes).try_for_each(|id| run.start(id..=id))
-        })?;
-        self.event("a third fails, with its messaging daemons", kept, |run| {
-            for id in kept + 1..=nodes {
+        self.event("it returns, one by one", self.kept(), |run| {
+            run.third().try_for_each(|id| run.start(id..=id))
+        })
+    }
+
+    fn fail_third(&mut self, name: &str) -> Result<()> {
+        self.event(name, self.kept(), |run| {
+            for id in run.third() {
                 run.take(id)?.kill();
                 run.cluster.corosync[id - 1] = None;
             }
             // Changes stop once the ring is broken, so the second round begins in the new one.
-            run.await_rounds(kept)
+            run.await_rounds(run.kept())
+        })
+    }
+
+    /// Starts both daemons on one host after the other, without waiting for the last.
+    fn boot_in_turn(&mut self) -> Result<()> {
+        let name = "they boot, one each second";
+        let (sent, cpu) = (self.traffic()?, self.cpu_time()?);
+        self.event(name, self.kept(), |run| {
+            let begun = now();
+            for (id, seconds) in run.third().zip(0..) {
+                rest(Duration::from_secs(seconds).saturating_sub(begun.elapsed()));
+                run.cluster.start_corosync(id)?;
+                run.spawn(id)?;
+            }
+            run.await_saved(run.third(), begun)?;
+            let took = begun.elapsed().as_secs_f64();
+            (run.note)(&format!("{name}: until all have saved"), "s", took);
+            Ok(())
         })?;
-        self.event("it boots at once", kept, |run| {
-            (kept + 1..=nodes).try_for_each(|id| run.cluster.start_corosync(id))?;
-            run.start(kept + 1..=nodes)
-        })?;
-        for (name, text) in [
-            ("members called slow", "this node is too slow"),
-            ("members in a degraded session", "too few nodes keep up"),
-        ] {
-            let hosts = self.cluster.lab.hosts().iter();
-            let count: usize = hosts.map(|it| it.log("pmxcfs").matches(text).count()).sum();
-            (self.note)(name, "times", count as f64);
-        }
+        let packets = self.traffic()?.0 - sent.0;
+        (self.note)(&format!("{name}: packets"), "in all", packets);
+        let cpu = (self.cpu_time()? - cpu).as_secs_f64();
+        (self.note)(&format!("{name}: CPU time of all pmxcfs"), "s", cpu);
         Ok(())
     }
 
@@ -192,24 +240,19 @@ impl Run<'_> {
 
     /// Starts these daemons at once, and waits until each of their nodes has saved.
     fn start(&mut self, ids: RangeInclusive<usize>) -> Result<()> {
-        let (
-            begun,
-            Cluster {
-                lab,
-                binaries,
-                pmxcfs,
-                ..
-            },
-        ) = (now(), &mut self.cluster);
-        for id in ids.clone() {
-            pmxcfs[id - 1] = Some(Pmxcfs::spawn(lab.host(id), &binaries[id - 1], &[])?);
-            if self.plan.has_statistics {
-                let guests = self.plan.guests / self.plan.nodes;
-                let sender = start_sender(lab.host(id), 2 * INTERVAL, guests)?;
-                self.statistics[id - 1] = Some(sender);
-            }
-        }
+        let begun = now();
+        ids.clone().try_for_each(|id| self.spawn(id))?;
         self.await_saved(ids, begun)
+    }
+
+    fn spawn(&mut self, id: usize) -> Result<()> {
+        let (host, binary) = (self.cluster.lab.host(id), &self.cluster.binaries[id - 1]);
+        self.cluster.pmxcfs[id - 1] = Some(Pmxcfs::spawn(host, binary, &[])?);
+        if self.plan.has_statistics {
+            let guests = self.plan.guests / self.plan.nodes;
+            self.statistics[id - 1] = Some(start_sender(host, 2 * INTERVAL, guests)?);
+        }
+        Ok(())
     }
 
     fn take(&mut self, id: usize) -> Result<Pmxcfs> {

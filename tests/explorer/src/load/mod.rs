@@ -48,6 +48,8 @@ pub enum Burst {
     Hang,
     /// A third of the daemons restarts, one right after the other
     Restarts,
+    /// A third of the hosts fail, and boot one each second
+    Boots,
 }
 
 #[derive(Debug)]
@@ -60,6 +62,8 @@ struct Node {
     round_at: Duration,
     /// The rest of that round. The first change is under way.
     round: VecDeque<Op>,
+    /// Whether its host is off. It boots when it wakes.
+    is_off: bool,
 }
 
 /// The cluster and its machine.
@@ -114,6 +118,7 @@ impl Load {
         load.nodes = (0..count)
             .map(|at| load.start(at, Disk::new(tree.clone())))
             .collect();
+        load.report_ring();
         load
     }
 
@@ -132,12 +137,7 @@ impl Load {
             pid: self.processes,
         };
         let nodes = node_list(self.count, |_| 1);
-        let mut daemon = Daemon::start(self.now(), nodes, member, &disk, &mut Runtime::default());
-        daemon.receive(Input::Quorum(QuorumState {
-            is_quorate: true,
-            is_forced: false,
-            ring: (0..self.count).map(node_id).collect(),
-        }));
+        let daemon = Daemon::start(self.now(), nodes, member, &disk, &mut Runtime::default());
         Node {
             daemon,
             disk,
@@ -145,7 +145,34 @@ impl Load {
             wakes_at: self.elapsed,
             round_at: self.next_slot(at),
             round: VecDeque::new(),
+            is_off: false,
         }
+    }
+
+    fn quorum(&self) -> Input {
+        let hosts = (0..self.count).filter(|at| !self.nodes[*at].is_off);
+        Input::Quorum(QuorumState {
+            is_quorate: true,
+            is_forced: false,
+            ring: hosts.map(node_id).collect(),
+        })
+    }
+
+    fn report_ring(&mut self) {
+        let quorum = self.quorum();
+        for node in self.nodes.iter_mut().filter(|it| !it.is_off) {
+            node.daemon.receive(quorum.clone());
+        }
+    }
+
+    /// Switches a third of the hosts off, until one second after the other.
+    fn fail_third(&mut self) {
+        for (node, seconds) in self.nodes[..self.count / 3].iter_mut().zip(1..) {
+            (node.is_off, node.wakes_at) = (true, self.elapsed + Duration::from_secs(seconds));
+            (node.daemon.is_joined, node.daemon.is_stalled) = (false, true);
+        }
+        self.report_ring();
+        self.regroup();
     }
 
     /// The rounds of all nodes are spread evenly over the interval.
@@ -157,13 +184,19 @@ impl Load {
         slot
     }
 
-    /// Lets so many seconds pass, and returns what has happened in them.
+    /// Lets so many seconds pass, or as many as the boots take, and returns what has happened in them.
     pub fn run(&mut self, burst: Option<Burst>, seconds: u64) -> Tally {
-        let end = self.elapsed + Duration::from_secs(seconds);
+        let boots = self.count as u64 / 3 * u64::from(burst == Some(Burst::Boots));
+        let end = self.elapsed + Duration::from_secs(seconds.max(boots + 1));
         self.burst = burst;
         for at in (0..self.count / 3).filter(|_| burst == Some(Burst::Restarts)) {
             self.nodes[at] = self.start(at, self.nodes[at].disk.clone());
+            let quorum = self.quorum();
+            self.nodes[at].daemon.receive(quorum);
             self.regroup();
+        }
+        if burst == Some(Burst::Boots) {
+            self.fail_third();
         }
         let running = usize::from(burst == Some(Burst::Hang))..self.count;
         while self.elapsed < end {
@@ -188,6 +221,10 @@ impl Load {
     }
 
     fn turn(&mut self, at: usize) {
+        if self.nodes[at].is_off {
+            self.nodes[at] = self.start(at, self.nodes[at].disk.clone());
+            self.report_ring();
+        }
         let (now, node) = (self.now(), &mut self.nodes[at]);
         if self.elapsed - std::mem::replace(&mut node.ran_at, self.elapsed) > PAUSED {
             node.daemon.core.handle_pause();
