@@ -64,7 +64,9 @@ fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
     }
     if let Some(events) = &arguments.play {
         cluster.is_loud = true;
-        return cluster.play_all(events).map(|()| true);
+        let log = tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG);
+        let log = log.without_time().with_target(false).finish();
+        return tracing::subscriber::with_default(log, || cluster.play_all(events)).map(|()| true);
     }
     if let Some(count) = arguments.scripts {
         for seed in (arguments.seed..).take(usize::try_from(count).unwrap_or(usize::MAX)) {

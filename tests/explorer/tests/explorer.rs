@@ -232,6 +232,35 @@ fn restart_is_no_break_unless_the_vote_has_been_away() {
     assert!(!first_works(Shape::Lms, &past));
 }
 
+/// n1 reads of the break only after the report on the next ring, in which n3 and n4 have no daemons.
+#[test]
+fn host_that_has_stood_still_keeps_its_record_afterwards() {
+    let apart = "stop 2, shutdown 3, freeze 1, boot 3, stop 4, start 2, kill 3";
+    let past = format!("{apart}, thaw 1, stop 2, stop 1, start 1, start 2");
+    for shape in [Shape::FourQDevice, Shape::LastManStanding] {
+        assert!(first_works(shape, &past));
+    }
+}
+
+/// n1 is a majority by itself. It may begin without the change, but has it back once n2 returns.
+#[test]
+fn change_that_a_majority_has_lost_with_its_power_returns_with_its_writer() {
+    for steps in 0..40 {
+        let past = format!("status 2 after {steps}, power-loss 1, cut 2, boot 1, heal");
+        assert!(first_works(Shape::Unequal, &past), "{past}");
+    }
+}
+
+/// It is in doubt whether both sides have had the first status, but the second has replaced it in any case.
+#[test]
+fn status_from_before_the_fork_gives_way_to_a_later_one() {
+    let apart = "cut 1, power-loss 2, status 4 after 16, kill 3, status 4, shutdown 4";
+    let forced = "force 3, start 3, status 3, shutdown 3";
+    let events = format!("{apart}, {forced}, boot 4, boot 3");
+    let cluster = Cluster::new(Shape::FourQDevice).unwrap();
+    plays(&cluster.patient(), &[&events]);
+}
+
 #[test]
 fn forced_quorum_is_told_from_that_of_the_last_man_standing() {
     let (shape, half) = (Shape::LastManStanding, "shutdown 4, shutdown 3");

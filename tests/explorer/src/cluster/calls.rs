@@ -31,6 +31,8 @@ pub(crate) struct Caller {
     pub(crate) client: Client,
     /// The request that is under way, with the oracle's number for its change.
     pending: Option<(Request, Option<usize>)>,
+    /// The version of the last change that its node has made since that request.
+    version: Option<u64>,
 }
 
 fn object_of(op: &Op) -> Option<Object> {
@@ -74,8 +76,11 @@ impl Cluster {
 
     fn begin_client(&mut self, client: Client) {
         self.unfinished_clients += 1;
-        let pending = None;
-        self.caller = Some(Caller { client, pending });
+        self.caller = Some(Caller {
+            client,
+            pending: None,
+            version: None,
+        });
     }
 
     fn file_to_save(&self, node: usize, action: Action, text: String) -> (String, String) {
@@ -111,7 +116,7 @@ impl Cluster {
             };
             change = Some(self.oracle.asks(caller.client.node, object, value, tree));
         }
-        caller.pending = Some((request.clone(), change));
+        (caller.pending, caller.version) = (Some((request.clone(), change)), None);
         Some(request)
     }
 
@@ -148,7 +153,12 @@ impl Cluster {
     }
 
     /// A daemon has applied a change, which may be the client's.
-    pub(super) fn applied(&mut self, before: &Tree, after: &Tree) {
+    pub(super) fn applied(&mut self, node: usize, before: &Tree, after: &Tree) {
+        if let Some(caller) = self.caller.as_mut().filter(|it| it.client.node == node)
+            && after.root().writer == node_id(node)
+        {
+            caller.version = Some(after.root().version);
+        }
         let pending = self.caller.as_ref().and_then(|it| it.pending.as_ref());
         if let Some((_, Some(change))) = pending {
             self.oracle.delivers(*change, before, after);
@@ -165,16 +175,19 @@ impl Cluster {
     }
 
     /// Checks that no other member with a lease answers a reader without the change that a node has just acknowledged.
-    fn judge_readers(&self, node: usize) -> Verdict {
+    /// That node may show later ones than this `version`, which other nodes have made.
+    fn judge_readers(&self, node: usize, version: Option<u64>) -> Verdict {
         let Some(writer) = self.daemon(node).filter(|it| it.core.ours().is_some()) else {
             return Ok(());
         };
+        let shown = writer.shown.root().version;
+        let version = version.map_or(shown, |it| it.min(shown));
         let is_stale = |other: &usize| {
             self.daemon(*other).is_some_and(|daemon| {
                 let reads = daemon.core.ours().map(Committer::reads);
                 daemon.has_write_bits()
                     && reads == Some(Reads::Direct)
-                    && daemon.shown.root().version < writer.shown.root().version
+                    && daemon.shown.root().version < version
             })
         };
         match self.peers(node).into_iter().find(is_stale) {
@@ -198,7 +211,7 @@ impl Cluster {
         let (node, was_at_lock) = (caller.client.node, caller.client.is_at_lock());
         match (&answer, &request) {
             (Ok(_), Request::Change(op, _)) => {
-                self.judge_readers(node)?;
+                self.judge_readers(node, caller.version)?;
                 self.acknowledged(node, op, change)?;
             }
             (Ok(_), _) => self.oracle.syncs(node),
@@ -251,6 +264,7 @@ impl Cluster {
         for member in self.members(node) {
             if self.daemon(member).is_some_and(|it| it.is_stalled) {
                 self.oracle.queues(node, member);
+                self.note_old_record(member, node, change);
             }
         }
         let host = &self.hosts[node];

@@ -62,7 +62,9 @@ impl Cluster {
                 let Company {
                     stayed, left_out, ..
                 } = &daemon.company;
-                let stayed = Vec::from_iter(stayed.iter().copied().map(node_of));
+                // Daemons are excluded one after the other, and each then counts as gone.
+                let counts = |it: &usize| it == hung || !hanging.contains(it);
+                let stayed = Vec::from_iter(stayed.iter().copied().map(node_of).filter(counts));
                 self.oracle.is_majority(&stayed) || left_out.iter().any(|it| node_of(*it) == *hung)
             };
             running.iter().filter_map(|it| self.daemon(*it)).any(knows)

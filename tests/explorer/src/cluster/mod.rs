@@ -245,6 +245,7 @@ impl Cluster {
         (self.began_at, self.moved_at) = (self.elapsed, self.elapsed);
         self.overruled.clear();
         self.proofs.begin(event.action);
+        self.note_majorities()?;
         let node = event.node;
         for daemon in self.hosts.iter().filter_map(|it| it.daemon.as_ref()) {
             self.oracle.exposes(&daemon.shown);
@@ -266,6 +267,9 @@ impl Cluster {
             }
             Action::Resume => {
                 self.hosts[node].daemon.iter_mut().for_each(Daemon::resume);
+                if self.hosts[node].quorum.is_some_and(|it| !it.is_quorate) {
+                    self.oracle.loses_queue(node);
+                }
                 self.oracle.resumes(node);
             }
             Action::Watchdog => {

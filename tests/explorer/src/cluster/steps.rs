@@ -195,7 +195,12 @@ impl Cluster {
                     self.oracle.has_whole_guests(node, &tree)?;
                 }
             }
-            self.oracle.meet(&self.peers(node));
+            let peers = self.peers(node);
+            self.oracle.meet(&peers);
+            if peers.len() > 1 && peers.iter().all(|it| self.served(*it).is_none()) {
+                let tree = &self.hosts[node].disk.stored.tree;
+                self.oracle.postpones_merge(&peers, tree);
+            }
             match self.delays_readers(node) {
                 true => self.clone().judge_after_wait(node)?,
                 false => self.judge_at_rest(node)?,
@@ -329,7 +334,7 @@ impl Cluster {
             self.sent(node);
         }
         for [before, after] in &turn.applied {
-            self.applied(before, after);
+            self.applied(node, before, after);
         }
         self.judge_wait(node)?;
         let has_shown = self.watch_readers(node, &turn)?;

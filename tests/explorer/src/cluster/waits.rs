@@ -3,7 +3,10 @@
 use pmxcfs::memdb::Tree;
 
 use super::{Cluster, Host};
-use crate::oracle::{Verdict, violation};
+use crate::{
+    daemon::{Daemon, node_of},
+    oracle::{Verdict, violation},
+};
 
 /// Why a host must not wait.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -48,6 +51,18 @@ impl Cluster {
         }
     }
 
+    /// A daemon that hangs before it has served with the `writer` may keep a record that leaves the writer out. A
+    /// degraded session does not wait for it, so it can begin without this change if it is killed.
+    pub(super) fn note_old_record(&mut self, hung: usize, writer: usize, change: Option<usize>) {
+        let knows_writer = |it: &Daemon| it.company.stayed.iter().any(|it| node_of(*it) == writer);
+        if let Some(change) = change
+            && !self.has_majority(writer)
+            && !self.daemon(hung).is_some_and(knows_writer)
+        {
+            self.oracle.passes_over(change);
+        }
+    }
+
     /// Judges the nodes of a patient cluster at rest, in both directions. One that never lost its write bits has had no
     /// beginning, but may have missed changes as well.
     pub(super) fn judge_minorities(&mut self) -> Verdict {
@@ -60,6 +75,21 @@ impl Cluster {
             self.judge_proofs()?;
         }
         self.note_proofs();
+        Ok(())
+    }
+
+    /// A majority has begun once it is in sync, even if the next event comes before its write bits.
+    pub(super) fn note_majorities(&mut self) -> Verdict {
+        for node in 0..self.hosts.len() {
+            let is_quorate = self.hosts[node].quorum.is_some_and(|it| it.is_quorate);
+            if self.is_patient
+                && is_quorate
+                && self.has_majority(node)
+                && let Some(daemon) = self.daemon(node).filter(|it| !it.has_write_bits())
+            {
+                self.judge_beginning(node, &daemon.core.tree().clone())?;
+            }
+        }
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use pmxcfs::memdb::Tree;
 
-use super::{Oracle, Verdict, pasts::Memory};
+use super::{Changes, Oracle, Verdict, each, pasts::Memory};
 
 impl Oracle {
     /// Until all nodes meet again, a side may work without the changes of another: an administrator has forced quorum,
@@ -11,9 +11,40 @@ impl Oracle {
         self.is_divided = true;
     }
 
+    /// A minority may begin without this change.
+    pub(crate) fn passes_over(&mut self, change: usize) {
+        self.passed_over |= 1 << change;
+    }
+
     /// All nodes are in sync.
     pub(crate) fn unites(&mut self) {
         self.is_divided = false;
+    }
+
+    /// Those of the changes that a tree has `missed` which build on an offline change with which another node has stopped.
+    /// If that node is merged first, the file has changed on both sides.
+    fn follow_other_copies(&self, missed: Changes, tree: &Tree) -> Changes {
+        let offline = self.all(|it| it.node.is_some()) & !self.pasts(self.committed);
+        let has_merged = tree.find(b"priv/.merged").is_some();
+        let by_merge = if has_merged { offline } else { missed };
+        let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it) & by_merge));
+        let follows = |at: &usize| {
+            let has_part = |it: &Changes| it & self.changes[*at].past != 0 && it >> at & 1 == 0;
+            had.iter().any(has_part)
+        };
+        each(missed)
+            .filter(follows)
+            .fold(0, |set, at| set | 1 << at)
+    }
+
+    /// These nodes have agreed on a tree, but are read-only. An offline change that it lacks cannot be merged yet, and
+    /// stays with the nodes that know it.
+    pub(crate) fn postpones_merge(&mut self, peers: &[usize], tree: &Tree) {
+        let offline = self.pasts(self.known_to(peers)) & !self.pasts(self.committed) & !self.legacy;
+        let waiting = offline & !self.pasts(self.values_in(tree));
+        for node in peers {
+            self.floors[*node].changes &= !waiting;
+        }
     }
 
     /// Checks a tree that a node shows with write bits, in a group of these `members`.
@@ -29,7 +60,9 @@ impl Oracle {
         let is_lost = |node: &usize| self.memories[*node] == Memory::Lost;
         let lost = members.iter().copied().filter(is_lost);
         if self.is_divided || self.is_majority(members) || self.shape.is_majority(lost) {
-            self.passed_over |= due & !self.pasts(self.values_in(tree));
+            let kept = self.pasts(self.values_in(tree));
+            self.passed_over |= due & !kept;
+            self.yielded |= self.follow_other_copies(self.passed_over & !kept, tree);
             return Ok(());
         }
         self.keeps(node, tree, due, "a minority has missed nothing")

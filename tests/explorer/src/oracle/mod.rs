@@ -362,8 +362,19 @@ impl Oracle {
         if loses_power {
             self.known[node] &= self.durable;
             self.floors[node].changes &= self.durable;
-            // Only `fsync` protects a change from a power cut of all nodes that have it.
-            self.committed &= self.pasts(self.known.iter().fold(self.durable, |all, it| all | it));
+            self.loses_unsynced();
+        }
+    }
+
+    /// Only `fsync` protects a change from power cuts. A majority that has lost it, or never had it, can work without
+    /// it. The change is still due as soon as a node that knows it is a member.
+    fn loses_unsynced(&mut self) {
+        let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it)));
+        for at in each(self.committed & !self.pasts(self.durable)) {
+            let lacking = (0..had.len()).filter(|it| had[*it] >> at & 1 == 0);
+            if self.shape.is_majority(lacking) {
+                self.committed &= !(1 << at);
+            }
         }
     }
 
@@ -377,7 +388,7 @@ impl Oracle {
         self.floors[node] = self.floors[node].max(queued);
     }
 
-    /// A daemon has ended, and a C daemon would have at the same moment.
+    /// A C daemon would apply nothing of its queue: it has ended at the same moment, or reads first that it has no quorum.
     pub(crate) fn loses_queue(&mut self, node: usize) {
         self.queued[node] = None;
     }
