@@ -101,6 +101,13 @@ fn daemon_that_hangs_next_to_a_c_daemon_holds_nothing_up() {
     plays(&Cluster::new(Shape::Four).unwrap().extended(), &[events]);
 }
 
+/// The save is delivered before the session is degraded, and answered afterwards.
+#[test]
+fn daemon_that_resumes_shows_what_a_degraded_session_has_answered() {
+    let events = "stop 3, stall 2, status 4, stall 4, start 3, resume 2";
+    plays(&Cluster::new(Shape::Four).unwrap(), &[events]);
+}
+
 #[test]
 fn lock_goes_although_its_holder_hangs_as_it_releases_it() {
     let events = "work 1, work 1 after 1, stall 1";

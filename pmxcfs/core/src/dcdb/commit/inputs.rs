@@ -437,6 +437,8 @@ impl Committer {
                     caught up";
         self.out.log_once(Severity::Warning, is_own, text);
         self.liveness.degraded.begin(now.at, self.member.version());
+        // The new session also answers the callers of the changes that the last one left uncommitted.
+        (self.view).delivered(&self.member, from, self.member.version());
         // Activate at once: changes that were under way are delivered right after the switch.
         self.activate(now);
     }
