@@ -18,8 +18,8 @@ use nix::mount::{MsFlags, mount};
 use super::{percentile, spread, time_calls};
 use lab::Lab;
 
-/// An update is five changes. The others store each of them, and then show it.
-const ROUND_TRIPS_OF_AN_UPDATE: usize = 10;
+/// An update is three changes. The others store each of them, and then show it.
+const ROUND_TRIPS_OF_AN_UPDATE: usize = 6;
 const UPDATES: usize = 100;
 /// The lab loses no datagram, so this only ends a run that has failed.
 const TIMEOUT: Duration = Duration::from_secs(10);
