@@ -174,7 +174,7 @@ fn services_follow_changes_from_all_nodes() {
         .host(3)
         .sh_ok("pmxcfs shares wait --timeout 60 nginx")
         .unwrap();
-    assert_eq!(view.matches("current  present").count(), 3, "{view}");
+    assert_eq!(view.matches("current  latest").count(), 3, "{view}");
     let found = access_findings(&nodes, 2);
     assert!(
         found.contains("all apply") && !found.contains("warn"),

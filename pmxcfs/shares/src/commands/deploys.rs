@@ -133,7 +133,7 @@ fn list_text(list: &[Listed]) -> String {
             .as_deref()
             .map_or("-".to_owned(), |it| format!("{}{modified}", short(it)));
         let notes = [
-            is_present.then(|| "present".to_owned()),
+            is_present.then(|| "current".to_owned()),
             deploy.restores.map(|number| format!("returns to {number}")),
             (!is_stored).then(|| "no longer stored".to_owned()),
         ];
@@ -253,7 +253,7 @@ impl<'a> Deploys<'a> {
 
     /// Returns the line for the user.
     fn get(&self, number: Option<u64>, directory: &Path) -> Result<String> {
-        let entry = self.choose(number, self.present(), "present deploy")?;
+        let entry = self.choose(number, self.present(), "current deploy")?;
         let (revision, shown) = (self.load(entry)?, directory.display());
         // First, since this node may lack an owner.
         let files = revision.list(&mut |_, _, _| Ok(()))?;

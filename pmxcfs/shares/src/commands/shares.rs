@@ -104,7 +104,7 @@ fn row(service: &str, node: &NodeView) -> [String; 5] {
     let is_known = node.state != State::NotShared;
     let files = match (is_known, node.has_present_files) {
         (false, _) => "-",
-        (true, true) => "present",
+        (true, true) => "latest",
         (true, false) => "earlier",
     };
     let note = match (node.copy.is_some(), node.has_check) {
