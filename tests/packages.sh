@@ -15,7 +15,7 @@
 #                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
-#                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (docs/deploy.md,
+#                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (the recipes,
 #                   random deploys and faults), 'deploy-accidents' (bad sources, edits, ways back and lost hosts),
 #                   'rollout-times' (times of deploys and rollouts; not run by default) or
 #                   'unpackaged' (installation without packages)

@@ -46,7 +46,7 @@ ExecStart=python3 -m http.server 8099 --directory /var/empty
 WantedBy=multi-user.target
 END
     check "nginx is shared" "$each" "set -e; systemctl daemon-reload; systemctl enable --now busy
-        $(recipe services.md nginx) --probe 'curl --fail --silent 127.0.0.1:8080'
+        $(recipe services.md 'Editing in the mount') --probe 'curl --fail --silent 127.0.0.1:8080'
         pmxcfs share tls /etc/nginx/tls --unit nginx
         systemctl restart nginx"
 done

@@ -80,7 +80,7 @@ refused "the next keeps its own priority" n2 'pmxcfs share keepalived /etc/keepa
 on n1 'pmxcfs unshare keepalived' >/dev/null
 
 log "scripts, and the ways back"
-for each in $all; do check "they are shared on $each" "$each" "set -e; $(recipe deploy.md Scripts)"; done
+for each in $all; do check "they are shared on $each" "$each" "set -e; $(recipe_block locks.md 'Share scripts' 1)"; done
 check "one imports a module" n1 'mkdir scripts && cd scripts && echo "import helper" >job.py && echo "# hunter2" >helper.py &&
     pmxcfs deploy scripts . && python3 /opt/scripts/job.py && test -d /opt/scripts/__pycache__ && pmxcfs backup /root/first.db'
 check "twelve deploys follow, and none asks" n1 'cd scripts && for number in $(seq 12); do
@@ -139,7 +139,7 @@ check "it is restored" n2 'pmxcfs restore-host /root/pve.tar.gz'
 has_nothing
 
 log "a host is installed again, and added"
-check "it has shared something" n2 "set -e; $(recipe deploy.md Scripts)"
+check "it has shared something" n2 "set -e; $(recipe_block locks.md 'Share scripts' 1)"
 reinstall n1
 join n2 n1 'pvecm readd'
 has_nothing

@@ -1,8 +1,8 @@
-# The recipes of docs/deploy.md on Debian's own /etc/nginx and /etc/bind, and deploys mixed with faults.
+# The recipes of docs/deploy.md and docs/services.md on Debian's own directories, and deploys mixed with faults.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
-three_hosts ansible-core bind9 bind9-dnsutils certbot cron curl dnsmasq git keepalived nginx openssl pebble python3
+three_hosts ansible-core bind9 bind9-dnsutils certbot cron curl dnsmasq git haproxy keepalived nftables nginx openssl pebble python3
 
 # A copy has no set-ID bits, and Debian's /etc/bind has one.
 describe='find . -name .git -prune -o -name rndc.key -prune -o -printf "%p %y %M %u:%g %l\n" -type f -exec sha256sum {} + |
@@ -24,28 +24,37 @@ log "Debian's directories are taken over"
 on n1 'cp -a /etc/nginx /root/packaged'
 for each in $all; do
     check "nginx on $each" "$each" "set -e; $(recipe deploy.md 'Take over \/etc\/nginx')"
-    check "BIND on $each" "$each" "set -e; $(recipe deploy.md 'Take over \/etc\/bind')"
+    check "BIND on $each" "$each" "set -e; $(recipe_block services.md BIND 1)"
 done
 same_as /root/packaged /etc/nginx
-on n1 'cp -a /etc/bind /srv/bind'
-same_as /srv/bind /etc/bind
+on n1 'cp -a /etc/bind /root/bind'
+same_as /root/bind /etc/bind
 [ "$(on n1 'cat /etc/bind/rndc.key')" != "$(on n2 'cat /etc/bind/rndc.key')" ] || fail "n2 has lost its own key"
 
 check "the README's example works" n2 "set -e; cd /root; $(recipe ../README.md "Deploy a service's files")"
 
 log "BIND"
-on n1 'cat >/srv/bind/db.test' <<'END'
-$TTL 60
-@ SOA ns root 1 60 60 60 60
-@ NS ns
-ns A 192.0.2.1
-END
-check "a zone is deployed" n1 "echo 'zone \"example.test\" { type primary; file \"/etc/bind/db.test\"; };' \
-    >>/srv/bind/named.conf.local && pmxcfs deploy named /srv/bind"
+check "a zone is deployed" n1 "set -e; $(recipe_block services.md BIND 2)"
 everywhere "it resolves" 'dig +short @127.0.0.1 ns.example.test | grep -x 192.0.2.1'
 same_as /srv/bind /etc/bind
 check "a typo is rejected under the admin's path" n1 'cp -a /srv/bind /root/typo && echo "zoen;" >>/root/typo/named.conf.local &&
     pmxcfs deploy named /root/typo | grep "nothing was deployed.*/root/typo/named.conf.local"'
+for each in $all; do check "$each probes the zone" "$each" "set -e; $(recipe_block services.md BIND 3)"; done
+check "a wrong address is rolled back" n1 'cp -a /srv/bind /root/wrong && sed -i s/192.0.2.1/198.51.100.1/ /root/wrong/db.test &&
+    pmxcfs deploy named /root/wrong | grep "the probe failed.*is back at revision"'
+same_as /srv/bind /etc/bind
+
+# try_recipe TITLE NAME COMMAND: its first block is for each host, and its second deploys what the command then finds
+try_recipe() {
+    log "$1"
+    for each in $all; do check "it is shared on $each" "$each" "set -e; $(recipe_block services.md "$1" 1)"; done
+    check "a change is deployed" n2 "set -e; $(recipe_block services.md "$1" 2)"
+    everywhere "it has taken effect" "$3"
+    for each in $all; do on "$each" "pmxcfs unshare $2" >/dev/null; done
+}
+try_recipe HAProxy haproxy 'curl -s 127.0.0.1:8081 | grep "Welcome to nginx"'
+try_recipe dnsmasq dnsmasq 'dig +short -p 5302 @127.0.0.1 printer.test | grep -x 10.0.0.20'
+try_recipe nftables nftables 'nft list ruleset | grep "dport 23 drop"'
 
 log "a git checkout"
 check "the recipe works" n1 "set -e; git config --global user.name Alice; git config --global user.email alice@example.org
@@ -76,8 +85,16 @@ check "another node deploys" n2 'pmxcfs deploys get nginx /root/other && echo "#
 check "the playbook does not undo that" n1 "! $(play /root/play/site.yml) && grep 'would undo the change' /root/play.log &&
     grep '# other' /etc/nginx/nginx.conf"
 
+log "a package adds a file"
+for each in $all; do on "$each" 'ln -s /dev/null /etc/nginx/modules-enabled/40-packaged.conf'; done
+await 60 "that is an edit" n1 "$(state nginx n2 edited)"
+check "the guide's steps end it" n2 "mv /root/other /srv/nginx
+    $(recipe deploy.md 'After a package upgrade' | sed s/50-mod-stream/40-packaged/)"
+everywhere "all keep the file, and are current" 'test -L /etc/nginx/modules-enabled/40-packaged.conf &&
+    pmxcfs shares | grep -E "^nginx +$(hostname) +current"'
+
 log "scripts"
-for each in $all; do check "they are shared on $each" "$each" "set -e; $(recipe deploy.md Scripts)"; done
+for each in $all; do check "they are shared on $each" "$each" "set -e; $(recipe_block locks.md 'Share scripts' 1)"; done
 check "they are deployed" n2 'mkdir scripts && printf "#!/bin/sh\necho ran\n" >scripts/job && chmod 755 scripts/job &&
     install -m 600 /etc/hosts scripts/password && pmxcfs deploy scripts ./scripts'
 everywhere "a user runs one, and reads no password" \
@@ -85,8 +102,8 @@ everywhere "a user runs one, and reads no password" \
 
 log "files that belong to each host"
 for each in $all; do
-    check "keepalived on $each" "$each" "set -e; $(recipe deploy.md 'A value for each host' | sed "s/eth0/host0/; s/priority 100/priority 10${each#n}/")"
-    check "cron on $each" "$each" "set -e; touch /etc/cron.d/of-$each; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 1)"
+    check "keepalived on $each" "$each" "set -e; $(recipe services.md 'keepalived, with a value for each host' | sed "s/eth0/host0/; s/priority 100/priority 10${each#n}/")"
+    check "cron on $each" "$each" "set -e; touch /etc/cron.d/of-$each; $(recipe_block services.md cron 1)"
 done
 await 30 "the highest priority gets the address" n3 'ip address | grep 10.0.0.101'
 for each in n1 n2; do await 30 "no other host keeps it" $each '! ip address | grep 10.0.0.101'; done
@@ -94,17 +111,16 @@ check "a change is deployed" n1 'pmxcfs deploys get keepalived /root/keepalived 
     pmxcfs deploy keepalived /root/keepalived'
 await 30 "the same host gets the new address" n3 'ip address | grep 10.0.0.102'
 everywhere "each has its own priority" 'grep -x "priority 10$(hostname | tr -d n)" /etc/keepalived/local.conf'
-check "a job is deployed" n2 "set -e; $(recipe_block deploy.md 'Jobs in \/etc\/cron.d' 2)"
+check "a job is deployed" n2 "set -e; $(recipe_block services.md cron 2)"
 everywhere "it is next to the host's own" 'test -e /etc/cron.d/cluster-backup -a -e /etc/cron.d/of-$(hostname)'
 check "another one follows" n2 'echo "* * * * * root touch /run/cron-ran" >/srv/cron/cluster-mark && pmxcfs deploy cron /srv/cron'
 
 log "a certificate"
 start_acme_server
-own_block() { recipe_block deploy.md 'A certificate' "$1"; }
 block() { recipe_block services.md 'A certificate' "$1"; }
-check "one node gets it" n1 "set -e; $(own_block 1; block 2)"
+check "one node gets it" n1 "set -e; $(block 1; block 2)"
 for each in $all; do check "it is shared on $each" "$each" "set -e; $(block 3 | sed '/postconf/d; s/ --unit postfix//')"; done
-check "a site uses it" n1 "set -e; $(own_block 2)"
+check "a site uses it" n1 "set -e; $(block 4)"
 shown='openssl s_client -connect 127.0.0.1:443 -servername www.example.org </dev/null | openssl x509 -noout -issuer -fingerprint'
 uses_it="test \"\$($shown)\" = \"\$(openssl x509 -noout -issuer -fingerprint -in /etc/pve/tls/site.pem)\" && $shown | grep Pebble"
 everywhere "nginx has it" "$uses_it"
@@ -246,7 +262,7 @@ mv "$dir/n2/root/root/pve.tar.gz" "$dir"
 poweroff n2 90
 fresh 2
 mv "$dir/pve.tar.gz" "$dir/n2/root/root"
-check "packages install" n2 "$install bind9 curl nginx python3"
+check "packages install" n2 "$install bind9 bind9-dnsutils curl nginx python3"
 check "it is restored" n2 'pmxcfs restore-host /root/pve.tar.gz'
 await 120 "it serves the last deploy" n2 "curl -s 127.0.0.1:8080 | grep -x $last_good"
 rolled_out nginx

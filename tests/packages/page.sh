@@ -79,8 +79,7 @@ log "leave and purge"
 boot n3
 await 60 "n3 is up" n3 'systemctl is-active --quiet pvecm-serve'
 for name in n3 n2 n1; do
-    check "$name stops sharing nginx's files" $name \
-        'pmxcfs unshare nginx && rm -r /etc/nginx/conf.d/cluster.conf /etc/nginx/cluster'
+    check "$name stops sharing nginx's files" $name 'pmxcfs unshare nginx'
     check "it leaves" $name 'pvecm leave --yes'
     are_plain
     check "its packages are purged" $name 'apt-get -q -y purge pvecm pmxcfs corosync-lite'

@@ -1,4 +1,4 @@
-# The checks and probes that come with pmxcfs share, against the real programs, and the guide's recipes for them.
+# The checks and probes that come with pmxcfs share, against the real programs, with files that are edited in the mount.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 . tests/packages/lib/services.sh
@@ -13,7 +13,8 @@ log "HAProxy"
 frontend() { save haproxy/site.cfg "frontend site\n  $1\n  http-request return status 200 content-type text/plain string $2"; }
 frontend 'bind :8081' one
 on n2 'systemd-run --quiet python3 -m http.server 8099 --directory /var/empty'
-share "set -e; $(recipe services.md HAProxy)"
+share 'echo "EXTRAOPTS=\"-S /run/haproxy-master.sock -f /etc/haproxy/cluster\"" >>/etc/default/haproxy &&
+    pmxcfs share haproxy /etc/haproxy/cluster'
 check "it serves the files" n2 'curl -s 127.0.0.1:8081 | grep -x one'
 frontend 'bnid :8081' typo
 has_failed haproxy "the check failed.*bnid"
@@ -67,7 +68,9 @@ save named/zones.conf 'zone example { type primary; file "/etc/bind/cluster/zone
 has_failed named "BIND would not reload example"
 
 log "dnsmasq"
-share "set -e; $(recipe services.md 'A service with its own user')"
+share 'groupadd --system --force dnsmasq && pmxcfs access set dnsmasq dnsmasq 0640 &&
+    printf "group=dnsmasq\nconf-dir=/etc/dnsmasq.d/cluster,*.conf\naddn-hosts=/etc/dnsmasq.d/cluster/hosts\n" >/etc/dnsmasq.d/cluster.conf &&
+    pmxcfs share dnsmasq /etc/dnsmasq.d/cluster'
 save dnsmasq/hosts.conf 'host-record=printer.test,192.0.2.1'
 rolled_out dnsmasq
 check "an option takes effect" n2 "$(resolves 5302 printer.test 192.0.2.1)"
@@ -141,7 +144,7 @@ check "behind a proxy, the probe says that it cannot tell" n2 'journalctl -u pmx
 log "the recipe for nginx, with a password file"
 # As on a plain host.
 on n1 'pmxcfs access set nginx root 0600'
-share "set -e; $(recipe services.md nginx)"
+share "set -e; $(recipe services.md 'Editing in the mount')"
 save nginx/users 'admin:{PLAIN}secret'
 save nginx/private.conf 'server { listen 8082; root /var/www/html; index index.nginx-debian.html; auth_basic private; auth_basic_user_file /etc/nginx/cluster/users; }'
 rolled_out nginx
@@ -150,14 +153,16 @@ check "the password opens the site" n2 'curl -sf -u admin:secret 127.0.0.1:8082 
 log "a certificate for nginx and Postfix"
 start_acme_server
 for each in $all; do
-    check "nginx is shared" "$each" "set -e; $(recipe services.md nginx)"
-    check "scripts are shared" "$each" "set -e; $(recipe deploy.md Scripts)"
+    check "nginx is shared" "$each" "set -e; $(recipe services.md 'Editing in the mount')"
+    check "scripts are shared" "$each" "set -e; $(recipe_block locks.md 'Share scripts' 1)"
 done
-# The recipe has four blocks of commands, of which the third is for each node.
+# The first and the last block of the recipe deploy nginx, which is edited in the mount here.
 block() { recipe_block services.md 'A certificate' "$1"; }
-check "one node gets the certificate" n1 "set -e; $(block 1; block 2)"
+save nginx/acme.conf 'server { listen 80; server_name www.example.org; location ^~ /.well-known/acme-challenge/ { root /etc/pve/acme; } }'
+rolled_out nginx
+check "one node gets the certificate" n1 "set -e; $(block 2)"
 for each in $all; do check "it is shared" "$each" "set -e; $(block 3)"; done
-check "a site uses it" n1 "set -e; $(block 4)"
+save nginx/tls.conf 'server { listen 443 ssl; ssl_certificate /etc/ssl/cluster/site.pem; ssl_certificate_key /etc/ssl/cluster/site.pem; }'
 rolled_out nginx
 fingerprint='openssl x509 -noout -fingerprint'
 all_use_it() {

@@ -93,7 +93,7 @@ saved() {
 }
 
 log "one file for nginx, saved in the mount"
-for each in $all; do check "it is shared" "$each" "set -e; $(recipe services.md nginx)"; done
+for each in $all; do check "it is shared" "$each" "set -e; $(recipe services.md 'Editing in the mount')"; done
 for run in 1 2 3; do
     saved "one site" nginx "echo 'server { listen 8080; return 200 $run; }' >/etc/pve/nginx/site.conf"
 done

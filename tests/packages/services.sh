@@ -108,7 +108,7 @@ rested stuck
 check "the lock is free, and a retry works" n1 'systemctl stop hang && pmxcfs shares retry stuck && pmxcfs shares wait --timeout 60 stuck'
 
 log "nginx"
-for each in $all; do check "the manual's recipe" "$each" "set -e; $(recipe services.md 'Without a copy')"; done
+for each in $all; do check "the manual's recipe" "$each" "set -e; $(recipe reference/shares.md 'Without a local copy')"; done
 site() { on n1 "echo 'server { listen 8080; $1 }' >/etc/pve/nginx/site.conf"; }
 site 'return 200 one;'
 everywhere "the site is served" 'curl -s 127.0.0.1:8080 | grep -x one'

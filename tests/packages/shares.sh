@@ -27,12 +27,12 @@ refuse "or to unshare" n1 'pmxcfs unshare nginx'
 log "next to a watch of the last release, and in its place"
 cp "$dir/released-watch" "$dir/n3/root/usr/local/bin/released"
 site 'return 200 one;'
-for each in n1 n2; do check "the guide's recipe" $each "set -e; $(recipe services.md nginx)"; done
+for each in n1 n2; do check "the guide's recipe" $each "set -e; $(recipe services.md 'Editing in the mount')"; done
 check "n3 does not share it" n1 "$(state nginx n3 not-shared)"
 on n3 'chmod +x /usr/local/bin/released && mkdir /run/systemd/system/pmxcfs-watch@nginx.service.d &&
     sed -n "/^.Service/p; s|^\(Exec[A-Za-z]*=\)\(-*\)/usr/bin/pmxcfs|\1\n\1\2/usr/local/bin/released|p" /usr/lib/systemd/system/pmxcfs-watch@.service \
         >/run/systemd/system/pmxcfs-watch@nginx.service.d/released.conf && systemctl daemon-reload'
-check "n3 runs the released watch" n3 "set -e; $(recipe services.md 'Without a copy')"
+check "n3 runs the released watch" n3 "set -e; $(recipe reference/shares.md 'Without a local copy')"
 await 60 "the view has its report" n1 "$(state nginx n3 current)"
 site 'return 200 two;'
 everywhere "all follow a change" "$(serves two)"

@@ -31,6 +31,7 @@ SLOW = re.compile(r"waiting for (?!quorum\.).*\.\.\.")
 VARYING = [
     (TOKEN, "TOKEN"),
     (r"\b[0-9a-f]{16}\b", "ID"),
+    (r"revision [0-9a-f]{12}\b", "REVISION"),
     (VERSION_AND_TIME, "VERSION"),
     (r"SHA256:[\w+/]+", "KEY"),
     (r"\b\d{10}\b", "TIME"),

@@ -26,7 +26,7 @@ const UNIT: &str = include_str!("../../../systemd/pmxcfs-watch@.service");
 
 /// The commands of a recipe; test hosts know no templates, and start nothing on `enable`.
 fn recipe(title: &str) -> String {
-    let manual = include_str!("../../../docs/services.md");
+    let manual = include_str!("../../../docs/reference/shares.md");
     let (_, section) = manual.split_once(&format!("\n## {title}\n")).unwrap();
     let section = section.split("\n#").next().unwrap();
     let commands = section.lines().filter_map(|line| line.strip_prefix("    "));
@@ -163,7 +163,7 @@ fn services_follow_changes_from_all_nodes() {
         let advice = "echo 'group = root' >>/etc/pmxcfs.conf && systemctl restart pve-cluster";
         nodes.host(id).run(advice);
         nodes.pvecm(id, "wait-quorum --timeout 60");
-        nodes.host(id).run(&recipe("Without a copy"));
+        nodes.host(id).run(&recipe("Without a local copy"));
         nodes.await_online(&[1, 2, 3]).unwrap();
     }
     for (id, text) in [(1, "one"), (2, "two")] {

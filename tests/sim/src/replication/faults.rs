@@ -232,7 +232,7 @@ impl World {
             Fault::LostDatabase => check.erode(node, |disk| disk.install(&Tree::new(), &[])),
             Fault::OldDatabase => check.restore_copy(node),
             Fault::Repair => {
-                // Without its records, a node can bring back what another one has undone: see limits.md.
+                // Without its records, a node can bring back what another one has undone: see merges.md.
                 let saves_records = self.env.options.undoes;
                 check.erode(node, |disk| damage_and_repair(disk, rng, saves_records));
                 check.nodes[node].is_repaired = true;
