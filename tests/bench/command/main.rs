@@ -101,6 +101,10 @@ enum Other {
         first: u64,
         last: u64,
     },
+    #[command(hide = true)]
+    Agent {
+        node: usize,
+    },
     Differences(differences::Arguments),
     Growth(growth::Arguments),
     History(history::Arguments),
@@ -136,6 +140,7 @@ fn main() -> Result<()> {
             follower::make_rounds(first..=last)?;
             Ok(serde_json::to_writer(io::stdout(), &())?)
         }
+        Some(Other::Agent { node }) => bench::large::agents::serve(node),
         Some(Other::Differences(arguments)) => differences::run(&arguments),
         Some(Other::Growth(arguments)) => growth::measure(arguments),
         Some(Other::History(arguments)) => history::measure(&arguments),

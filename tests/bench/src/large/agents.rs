@@ -1,16 +1,19 @@
 //! What HA does on each node: in each round, it renews its lock and replaces its status.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use lab::files;
+use lab::daemon::MOUNT_POINT;
 use lab::threads::End;
 use lab::wait::{eventually, now, rest, unix_seconds};
+use lab::{Host, files};
 
 /// Time between two rounds of a node.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,49 +29,98 @@ struct Round {
     ended: Instant,
 }
 
+/// The process that makes the rounds on one host; see [`serve`]. The daemon recognizes only the temporary files of
+/// processes in its own PID namespace, so a thread would not save as Proxmox VE does.
+#[derive(Debug)]
+pub(super) struct Agent {
+    id: usize,
+    process: Child,
+}
+
+impl Agent {
+    pub(super) fn start(host: &Host) -> Result<Self> {
+        let (id, program) = (host.id(), std::env::current_exe()?);
+        let mut agent = Command::new(program);
+        agent.args(["agent", &id.to_string()]);
+        agent.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let process = host.inside(|| Ok(agent.spawn()?))?;
+        Ok(Self { id, process })
+    }
+
+    /// Makes a round, and returns whether it succeeded.
+    fn round(&mut self) -> Result<bool> {
+        let Child { stdin, stdout, .. } = &mut self.process;
+        let (requests, answers) = stdin.as_mut().zip(stdout.as_mut()).context("no pipes")?;
+        writeln!(requests)?;
+        let answer = BufReader::new(answers).lines().next();
+        Ok(answer.context("the agent has ended")??.parse()?)
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        // This closes its input, which ends it.
+        drop(self.process.wait());
+    }
+}
+
+/// Makes a round of the node `id` for each line of the standard input, and prints whether it succeeded.
+///
+/// # Errors
+/// If the input cannot be read.
+pub fn serve(id: usize) -> Result<()> {
+    for request in io::stdin().lines() {
+        request?;
+        let result = round(MOUNT_POINT.as_ref(), id, unix_seconds());
+        println!("{}", result.is_ok());
+    }
+    Ok(())
+}
+
 #[derive(Debug)]
 pub(super) struct Agents {
     origin: Instant,
-    /// The mount of each node, and its rounds.
-    nodes: Vec<(PathBuf, Mutex<Vec<Round>>)>,
+    /// The rounds of each node.
+    nodes: Vec<Mutex<Vec<Round>>>,
 }
 
 impl Agents {
-    pub(super) fn new(roots: Vec<PathBuf>) -> Self {
-        let nodes = roots.into_iter().map(|it| (it, Mutex::default()));
+    pub(super) fn new(count: usize) -> Self {
         Self {
             origin: now(),
-            nodes: nodes.collect(),
+            nodes: (0..count).map(|_| Mutex::default()).collect(),
         }
     }
 
     fn rounds(&self, id: usize) -> MutexGuard<'_, Vec<Round>> {
         self.nodes[id - 1]
-            .1
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the rounds of a node. Those of all nodes are spread evenly over the interval.
-    pub(super) fn work(&self, id: usize, end: &End) {
+    /// Makes the rounds of a node, until the end or until its host is gone. Those of all nodes are spread evenly over
+    /// the interval.
+    pub(super) fn work(&self, mut agent: Agent, end: &End) {
+        let id = agent.id;
         let mut slot = self.origin + INTERVAL.mul_f64(id as f64 / self.nodes.len() as f64);
         let mut due = now();
-        files::unshared(|| {
-            while !end.is_reached() {
-                let tried = now();
-                if round(&self.nodes[id - 1].0, id, unix_seconds()).is_err() {
-                    rest(RETRY);
-                    continue;
-                }
-                let ended = now();
-                self.rounds(id).push(Round { due, tried, ended });
-                while slot < ended {
-                    slot += INTERVAL;
-                }
-                rest(slot - ended);
-                due = now();
+        while !end.is_reached() {
+            let tried = now();
+            let Ok(has_succeeded) = agent.round() else {
+                return;
+            };
+            if !has_succeeded {
+                rest(RETRY);
+                continue;
             }
-        });
+            let ended = now();
+            self.rounds(id).push(Round { due, tried, ended });
+            while slot < ended {
+                slot += INTERVAL;
+            }
+            rest(slot - ended);
+            due = now();
+        }
     }
 
     /// Waits until each of these nodes has made a whole round since then.

@@ -1,13 +1,13 @@
 //! Measures how long the services of Proxmox VE wait in a large cluster, while daemons start, restart and die.
 
-pub(super) mod agents;
+pub mod agents;
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use self::agents::{Agents, INTERVAL};
+use self::agents::{Agent, Agents, INTERVAL};
 use super::report::{Report, Sheet};
 use super::{Side, database, statistics::start_sender};
 use lab::cluster::Cluster;
@@ -66,7 +66,9 @@ fn measure(side: &Side, plan: Plan, note: Note<'_>) -> Result<()> {
     let corosync = Corosync::start_cluster(&lab, &settings)?;
     database::install(&lab, plan.guests)?;
     let cluster = Cluster::without_pmxcfs(lab, corosync, &vec![side.binary.clone(); plan.nodes]);
-    let agents = &Agents::new(cluster.roots());
+    let agents = &Agents::new(plan.nodes);
+    let processes = cluster.lab.hosts().iter().map(Agent::start);
+    let processes = processes.collect::<Result<Vec<_>>>()?;
     let statistics = (0..plan.nodes).map(|_| None).collect();
     let run = Run {
         cluster,
@@ -77,8 +79,8 @@ fn measure(side: &Side, plan: Plan, note: Note<'_>) -> Result<()> {
     };
     // The cluster ends first, since an agent may be waiting for it.
     in_background(
-        1..=plan.nodes,
-        |id, end| agents.work(id, end),
+        processes,
+        |agent, end| agents.work(agent, end),
         || run.events(),
     )
     .0
@@ -171,7 +173,7 @@ impl Run<'_> {
     /// Starts both daemons on one host after the other, without waiting for the last.
     fn boot_in_turn(&mut self) -> Result<()> {
         let name = "they boot, one each second";
-        let (sent, cpu) = (self.traffic()?, self.cpu_time()?);
+        let (sent, cpu, messaging) = (self.traffic()?, self.cpu_time()?, self.messaging_time()?);
         self.event(name, self.kept(), |run| {
             let begun = now();
             for (id, seconds) in run.third().zip(0..) {
@@ -188,6 +190,8 @@ impl Run<'_> {
         (self.note)(&format!("{name}: packets"), "in all", packets);
         let cpu = (self.cpu_time()? - cpu).as_secs_f64();
         (self.note)(&format!("{name}: CPU time of all pmxcfs"), "s", cpu);
+        let cpu = (self.messaging_time()? - messaging).as_secs_f64();
+        (self.note)(&format!("{name}: CPU time of the messaging"), "s", cpu);
         Ok(())
     }
 
@@ -276,6 +280,11 @@ impl Run<'_> {
 
     fn cpu_time(&self) -> Result<Duration> {
         let daemons = self.cluster.pmxcfs.iter().flatten();
+        daemons.map(|daemon| cpu_time(daemon.program().pid())).sum()
+    }
+
+    fn messaging_time(&self) -> Result<Duration> {
+        let daemons = self.cluster.corosync.iter().flatten();
         daemons.map(|daemon| cpu_time(daemon.program().pid())).sum()
     }
 }

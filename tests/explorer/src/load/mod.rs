@@ -24,7 +24,6 @@ pub use self::tally::Tally;
 use crate::{
     daemon::{Daemon, Input, Runtime, Turn, node_id, node_list},
     disk::Disk,
-    objects::write,
 };
 
 /// Time between two rounds of a node.
@@ -84,16 +83,15 @@ fn lock_of(node: usize) -> Bytes {
 }
 
 fn round_of(node: usize, time: Duration) -> VecDeque<Op> {
-    let to = Bytes::from(format!("status-{node}"));
-    let from = Bytes::from(format!("status-{node}.tmp.{}", time.as_micros()));
-    let (path, mtime) = (lock_of(node), u32::MAX);
-    [
-        Op::Mtime { path, mtime },
-        Op::Create { path: from.clone() },
-        write(from.clone(), "active".into()),
-        Op::Rename { from, to },
-    ]
-    .into()
+    let renew = Op::Mtime {
+        path: lock_of(node),
+        mtime: u32::MAX,
+    };
+    let save = Op::Save {
+        path: format!("status-{node}").into(),
+        data: time.as_micros().to_string().into(),
+    };
+    [renew, save].into()
 }
 
 impl Load {

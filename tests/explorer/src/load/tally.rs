@@ -28,6 +28,7 @@ fn kind_of(message: &[u8]) -> &'static str {
         ([2, 0x80], Some(5)) => "probe",
         ([2, 0x80], Some(6)) => "revoke",
         ([2, 0x80], Some(8)) => "exclude",
+        ([2, 0x80], Some(9)) => "contact",
         ([2, 0x80], Some(10)) => "poll",
         ([2, 0x80], Some(11)) => "switch",
         _ => "other",
