@@ -151,6 +151,9 @@ pub(crate) fn excess(members: usize) -> u32 {
 /// A large group waits this much longer for direct notes, unless its probes show that some member is late.
 pub(crate) const LARGE_GROUP_WAIT: Duration = Duration::from_secs(2);
 
+/// How long the changes of a large group wait for the contact of a member that has just got the leader's tree.
+pub(crate) const ARRIVAL: Duration = Duration::from_secs(1);
+
 /// A large group waits only this much longer for the direct notes of members without a lease than for the others'.
 pub(crate) const ON_PROBATION: Duration = Duration::from_millis(20);
 
@@ -276,8 +279,8 @@ assert_within!(
     "a member whose pauses would cost its lease does not get it back"
 );
 assert_within!(
-    PATIENCE + LEASE + JITTER < PROMISED_WAIT,
-    "a lease expires in time"
+    ARRIVAL + PATIENCE + LEASE + JITTER < PROMISED_WAIT,
+    "a lease expires in time, also after the wait for a new member"
 );
 assert_within!(
     SILENCE + PATIENCE < PROMISED_WAIT,

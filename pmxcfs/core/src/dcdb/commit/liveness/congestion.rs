@@ -31,7 +31,8 @@
 //! - History of files: In a cluster of nine or more, a fetch that no reader waits for asks only
 //!   four to six nodes.
 //! - New sessions: The paths of the last session are kept. Changes wait for the remaining paths
-//!   while other members' addresses or updates are arriving, for at most 2 s.
+//!   while other members' addresses are arriving, or for at most 2 s while updates are. A member
+//!   that has just joined gets a second for its address.
 //! - Changes of membership: If one interrupts a synchronization, the group waits 5 ms for each
 //!   member beyond five, in case more changes follow. So daemons that start together share one
 //!   synchronization.

@@ -451,6 +451,11 @@ impl Roster {
         self.lease(member).is_none()
     }
 
+    /// Whether the member has joined, and has yet to take its first lease.
+    pub(crate) fn is_arriving(&self, member: MemberId) -> bool {
+        self.lease(member) == Some(Lease::Arriving)
+    }
+
     /// Whether all members that are not excluded [keep up](Self::keeps_up).
     pub(crate) fn all_keep_up(&self) -> bool {
         self.leases.keys().all(|member| self.is_excluded(*member))

@@ -28,7 +28,9 @@ use super::{
 use crate::{
     dcdb::commit::{group::GroupMembership, member::Member},
     numbers::TreeVersion,
-    timing::{FALLBACK_PAUSE, FEW, LARGE_GROUP_WAIT, ON_PROBATION, REPEAT, SLOW_PROBE, excess},
+    timing::{
+        ARRIVAL, FALLBACK_PAUSE, FEW, LARGE_GROUP_WAIT, ON_PROBATION, REPEAT, SLOW_PROBE, excess,
+    },
     wire::{
         MemberId,
         direct::{Contact, DirectNote, Endpoint, Report, Secret},
@@ -220,8 +222,9 @@ impl Reports {
             if let Some(paths) = &mut exchange.paths {
                 paths.add(now, from, &contact);
             }
-            exchange.contacts.insert(from, contact);
-            self.near_paths(now);
+            if exchange.contacts.insert(from, contact).is_none() {
+                self.near_paths(now);
+            }
         }
     }
 
@@ -273,14 +276,28 @@ impl Reports {
     }
 
     /// Whether changes wait for the paths of a new session. In a large group, that is quicker than notes in the ring.
+    ///
+    /// A member that has just joined announces its contact last, after it has taken in the leader's tree. Notes in the ring
+    /// would pile up in its queue meanwhile, and delay that contact for as long as the others keep writing.
     pub(crate) fn awaits_paths(&self, now: Instant, facts: Facts<'_>) -> bool {
         let exchange = &self.direct.exchange;
         let is_incomplete = |paths: &Paths| !paths.reaches_all(facts.members().count() - 1);
+        let is_expected =
+            |member| facts.roster.is_arriving(member) && !exchange.contacts.contains_key(&member);
+        let wait_ends = |(first, last): (Instant, Instant)| {
+            let usual = last + self.direct_timeout(facts);
+            if !facts.dfsm.are_all_synced() {
+                // Updates can take minutes.
+                usual.min(first + LARGE_GROUP_WAIT)
+            } else if facts.members().any(is_expected) {
+                usual.max(last + ARRIVAL)
+            } else {
+                usual
+            }
+        };
         facts.limits().is_large
             && exchange.paths.as_ref().is_some_and(is_incomplete)
-            && exchange.nearing.is_some_and(|(first, last)| {
-                now < (last + self.direct_timeout(facts)).min(first + LARGE_GROUP_WAIT)
-            })
+            && exchange.nearing.is_some_and(|it| now < wait_ends(it))
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.

@@ -33,6 +33,35 @@ fn paths_outlast_a_synchronization() {
     assert_eq!(c.messages, 1);
 }
 
+/// n8 has missed a change, and is paused just before it takes the leader's tree.
+fn with_late_newcomer() -> Cluster {
+    let mut c = Cluster::with_direct(8, 8);
+    c.form(&[8], &[8]).form(&all(7), &all(7)).wait(1);
+    c.mkdir(1, "missed").wait(1);
+    c.form(&all(8), &all(8));
+    while c.node(8).core.mode() != Mode::Update {
+        assert!(c.step(&mut Vec::new()));
+    }
+    c.pause(8).wait(0);
+    c
+}
+
+#[test]
+fn changes_wait_for_a_new_member_instead_of_filling_its_queue() {
+    let mut c = with_late_newcomer();
+    assert_eq!(c.mkdir(1, "a").run(Duration::from_millis(900)), "");
+    assert_eq!(c.messages, 0);
+    let events = c.resume(8).wait(0);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn new_member_that_hangs_delays_one_change_by_a_second() {
+    let mut c = with_late_newcomer();
+    c.mkdir(1, "a").expect(2, "1000: n1 done");
+    c.mkdir(1, "b").expect(1, "0: n1 done");
+}
+
 #[test]
 fn hanging_members_delay_a_large_group_for_less_than_5_s() {
     for (hanging, has_regrouped) in [(1, false), (8, false), (1, true), (8, true)] {
