@@ -40,7 +40,7 @@ case $kind in
 esac
 sh "$here/packages/pmxcfs/preinst" install
 if [ "$kind" = --plain ] && [ ! -e $switch ]; then
-    fail "this host is a drop-in: install without --plain, then run 'pvecm plain on'"
+    fail "this is a drop-in host: install without --plain, then run 'pvecm plain on'"
 fi
 
 install -m 755 "$1/corosync-lite" "$1/pmxcfs" "$1/pvecm" /usr/bin

@@ -162,7 +162,7 @@ pub fn restore(backup: &Database, consent: Consent, out: &mut dyn Write) -> Resu
     if setup.makes_plain() {
         writeln!(
             out,
-            "this host was installed as a drop-in: once /etc/pve is writable, 'pvecm plain on' undoes \
+            "this was installed as a drop-in host: once /etc/pve is writable, 'pvecm plain on' undoes \
              its changes of root's SSH files"
         )?;
     }

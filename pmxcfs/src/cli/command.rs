@@ -25,18 +25,48 @@ Exit codes:
   255  the lock could not be taken for another reason, or was lost
 
 Signals:
-  INT, QUIT, TERM        passed on; when COMMAND has ended, the processes that it has left get
+  INT, QUIT, TERM        passed on; when COMMAND has ended, the processes that it left get
                          SIGTERM, and 15 seconds later SIGKILL
   HUP, ALRM, USR1, USR2  passed on
   KILL                   a helper kills COMMAND and its processes, and releases the lock
   STOP, TSTP             the lock is not refreshed, so a helper ends COMMAND after about 90 seconds";
 
-const DEPLOY_CODES: &str = "\
-Exit codes:
-  0    all nodes that are online have the files; with --dry-run, nothing speaks against them
-  1    the check has rejected them, the rollout has failed, another deploy has replaced them, or the service is down
-  75   the rollout has not ended in time, and continues
-  255  the deploy was refused, or could not be stored";
+const AFTER_DEPLOY: &str = "\
+Exit codes, with their 'result' in JSON:
+  0    deployed: all nodes that are online have the files
+       dry-run: the checks pass
+  1    rejected: the check failed, and nothing was stored
+       failed: a turn failed
+       replaced: another deploy began before this one ended
+       down, edited: the files are deployed, but a node is in that state
+  75   timeout: the rollout continues
+  255  refused: the deploy needs --allow; or any other error, without JSON
+
+Other keys in JSON:
+  service, detail  the share, and the result as a sentence
+  deploy           revision, size, commit, is_modified, user, node, directory and time
+  changes          each has a path; a change (create, write, delete, exclude, or adjust for a new
+                   mode or owner); the mode and owner, or a link's target, before and after; and
+                   with --diff, a diff
+  edits            what else happens on single nodes; each has a node, a path and a change (remove,
+                   replace, restore or keep)
+  notes, reasons   warnings, and the values that --allow needs
+  nodes            as for 'pmxcfs shares'";
+
+const AFTER_DEPLOYS: &str = "\
+Keys of each deploy in JSON:
+  number, deploy           its number, and the same object as for 'pmxcfs deploy'
+  result                   open, deployed, failed or replaced
+  is_present, is_previous  whether it is the current deploy, or the one that an undo would restore
+  is_stored                whether the cluster still has its files";
+
+const AFTER_SHARES: &str = "\
+Keys of each share in JSON:
+  service        its name
+  nodes          each has node, state, detail, has_present_files (whether its files are the
+                 latest), copy (the path of its local copy, or null) and has_check
+  deploy         the current deploy, as for 'pmxcfs deploy', or null
+  failed_deploy  null, or the deploy that failed, with the node and why";
 
 const STOP_WAITING_CODES: &str = "\
 Exit codes:
@@ -93,9 +123,9 @@ pub(super) enum Command {
     /// Takes a database file with the -wal file next to it, a directory that has them, an SQL dump, or a
     /// tar or zip archive of /etc/pve or of the database; also compressed. The backup must be whole.
     /// If an archive has several, or only some files, the command lists them, and --from chooses.
-    /// Warns of the guests, nodes and keys that go; the replaced files are kept. Stop the daemon first. A member of a
-    /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' sets the whole
-    /// cluster back.
+    /// Warns of the guests, nodes and keys that would be lost; the replaced files are kept. Stop the daemon first. A member of a
+    /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' rolls back the whole
+    /// cluster.
     Restore {
         /// The backup, or - for standard input
         file: PathBuf,
@@ -234,7 +264,8 @@ pub(super) enum Command {
     ///
     /// Reports changes from all nodes until it is stopped, also across a restart of the daemon. Quick
     /// changes of a file may be reported as one; the last one is never missed. A path need not exist yet.
-    /// Users in the group of /etc/pve can watch what they can read.
+    /// Users in the group of /etc/pve can watch what they can read. In JSON, each line has path, type (file or directory)
+    /// and event (created, changed, removed, or present after --initial).
     Watch(WatchOptions),
     /// List and set who may read and execute the files of a directory
     ///
@@ -254,14 +285,17 @@ pub(super) enum Command {
     },
     /// Run a command while holding a lock of the whole cluster
     ///
-    /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, waits for the work that it has left in the
+    /// Waits for the lock /etc/pve/priv/lock/NAME, runs the command, waits for any work that it left in the
     /// background, and releases the lock. Signals and the exit code are passed on. The lock is refreshed every 10
-    /// seconds. If that has failed for 90 seconds, or the lock was removed, the command and all its child processes get
+    /// seconds. If that fails for 90 seconds, or the lock was removed, the command and all its child processes get
     /// SIGTERM, and 15 seconds later SIGKILL. Other nodes can take the lock 120 seconds after its last refresh. 'pmxcfs
     /// locks' lists the holders.
     #[command(after_long_help = LOCK_CODES)]
     Lock(LockOptions),
     /// List the locks of the cluster, with the nodes that hold them and wait for them
+    ///
+    /// In JSON, each has name, node, refreshed (seconds since 1970) and waiting, with null for what is unknown. A waiter
+    /// that was killed stays in the list until its turn, and delays the next one by up to five seconds.
     Locks {
         /// Print the list as JSON
         #[arg(long)]
@@ -272,39 +306,42 @@ pub(super) enum Command {
         #[arg(long, value_name = "FILE")]
         database: Option<PathBuf>,
     },
-    /// Reload a service after changes of its directory, on one node at a time
+    /// Take this node's turns in the rollouts of a share
     ///
-    /// This is the program of the unit pmxcfs-watch@NAME. When names or bytes in /etc/pve/NAME have changed, and the
-    /// saves have paused for 2 seconds, the nodes take turns. Each runs the unit pmxcfs-check@NAME, updates its copy if
-    /// 'pmxcfs share' has given it one, reloads or restarts the service, and runs pmxcfs-probe@NAME. If a step fails, no
-    /// other node follows, and 'pmxcfs shares' says why. A unit that has failed is started again, and one that was
-    /// stopped is not.
+    /// The rollout service pmxcfs-watch@NAME runs this. After a deploy, or 2 seconds after the last change in
+    /// /etc/pve/NAME, the nodes take turns. Each runs the unit pmxcfs-check@NAME, updates its local copy if it has one,
+    /// reloads or restarts the service, and runs pmxcfs-probe@NAME. If a step fails, no other node follows, and 'pmxcfs
+    /// shares' says why. A unit that failed is started again, but one that was stopped is not.
     Rollout(RolloutOptions),
-    /// Give a service on this node a checked copy of /etc/pve/NAME
+    /// Keep a service's directory on this node the same as on the others
     ///
-    /// Point the service at DIRECTORY first, and run this on each node that has the service. After a change in
-    /// /etc/pve/NAME, the nodes take turns: each checks the files, copies them, and reloads the service. If that fails,
-    /// the node goes back to its previous files, and no other node follows. This command waits for the first turn, and
-    /// changes nothing if that fails. Run it again to change the options.
+    /// Run this on each node that has the service. DIRECTORY becomes the local copy of the share NAME. With --adopt, the
+    /// first node's files become the first deploy, and you change them with 'pmxcfs deploy'. Without it, a new share
+    /// follows the directory /etc/pve/NAME; point the service at DIRECTORY first. This command waits for the node's first
+    /// turn, and changes nothing if that fails. Run it again to change the options.
     Share(ShareOptions),
-    /// Roll a directory out to a shared service, as one change
+    /// Roll a directory out to a share, as one change
     ///
     /// Takes DIRECTORY with its modes, owners and symbolic links; its own owner becomes root. Its file .pmxcfs-deploy can
-    /// set modes, and exclude paths that belong to each host. Names the changes on all nodes, asks before it destroys
-    /// anything, and runs the service's check if this node shares it. Then the nodes take turns, as after a change in the
-    /// mount. If one fails, all return to the last good deploy, even if this command is interrupted. /etc/pve/NAME becomes
-    /// a file that names the deploy. 'pmxcfs deploys' lists and undoes deploys.
-    #[command(after_long_help = DEPLOY_CODES)]
+    /// set modes, and exclude paths that belong to each host. Lists the changes on all nodes, asks before it destroys
+    /// anything, and runs the service's check if this node shares it. Then the nodes take turns. If one fails, all roll
+    /// back to the last good deploy, even if this command is interrupted. 'pmxcfs deploys' lists and undoes deploys.
+    #[command(after_long_help = AFTER_DEPLOY)]
     Deploy(DeployOptions),
     /// List the deploys of a share, and compare, fetch or undo one
     #[command(
         args_conflicts_with_subcommands = true,
+        after_long_help = AFTER_DEPLOYS,
         subcommand_negates_reqs = true,
         disable_help_subcommand = true
     )]
     Deploys(DeploysOptions),
     /// Show the shared services on all nodes, wait for a rollout, or retry one
-    #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+    #[command(
+        args_conflicts_with_subcommands = true,
+        after_long_help = AFTER_SHARES,
+        disable_help_subcommand = true
+    )]
     Shares {
         /// Print the list as JSON
         #[arg(long)]
@@ -316,11 +353,11 @@ pub(super) enum Command {
     },
     /// Let this node continue without the changes that it may have missed
     ///
-    /// A node that has quorum without most of the other daemons, as with a QDevice, stays read-only until it meets them,
-    /// unless it knows that it has worked last. 'pvecm status' names the nodes that it waits for. Start those if you can.
-    /// Otherwise, this command makes the node writable with the files that it has: a removed user may be back, a held lock
-    /// is granted again, and HA starts guests from their old files. The changes of both sides are merged when the nodes
-    /// meet. No votes are changed. While /etc/pve/priv/prefer-availability exists, no node of the cluster waits.
+    /// A node that has quorum without most of the other daemons, as with a QDevice, stays read-only until it reconnects to
+    /// them, unless it knows that it was writable last. 'pvecm status' names the nodes that it waits for. Start those if you
+    /// can. Otherwise, this command makes the node writable with the files that it has: a removed user may be back, a held
+    /// lock is granted again, and HA starts guests from their old files. The changes of both sides are merged when the nodes
+    /// reconnect. No votes are changed. While /etc/pve/priv/prefer-availability exists, no node of the cluster waits.
     #[command(after_long_help = STOP_WAITING_CODES)]
     StopWaiting {
         #[command(flatten)]
@@ -329,9 +366,9 @@ pub(super) enum Command {
         #[arg(long, value_name = "DIR", default_value = runtime::USUAL)]
         runtime_dir: PathBuf,
     },
-    /// Stop sharing a service on this node; its copy and the service stay as they are
+    /// Stop sharing a service on this node; its local copy and the service stay as they are
     Unshare {
-        /// Name of the shared directory
+        /// Name of the share
         #[arg(value_parser = service_name)]
         name: String,
         #[command(flatten)]
@@ -348,7 +385,7 @@ pub(super) struct WatchOptions {
     /// Print one JSON object per line; a command gets these as its input
     #[arg(long)]
     pub(super) json: bool,
-    /// Begin with the files that are present; a command runs once at the start
+    /// Begin with the existing files; a command runs once at the start
     #[arg(long)]
     pub(super) initial: bool,
     #[command(flatten)]
@@ -356,7 +393,7 @@ pub(super) struct WatchOptions {
     /// Run-time directory of the daemon
     #[arg(long, value_name = "DIR", default_value = runtime::USUAL)]
     pub(super) runtime_dir: PathBuf,
-    /// Run this after each burst of changes, and again after the second of the last save if it has started within that
+    /// Run this after each burst of changes, and again after the second of the last save if it started within that
     /// second. Its input has the paths, each with a NUL at its end
     #[arg(value_name = "COMMAND", last = true)]
     pub(super) command: Vec<OsString>,

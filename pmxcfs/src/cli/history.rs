@@ -39,7 +39,7 @@ pub(super) enum HistoryAction {
         #[arg(long)]
         json: bool,
     },
-    /// Set a file or a directory in the mounted tree back
+    /// Roll back a file or a directory in the mounted tree
     ///
     /// These are changes like any others: they need quorum, reach all nodes, and can be undone the same
     /// way. Newer files stay, and guests stay on their nodes, unless you add --delete. corosync.conf is
@@ -48,8 +48,8 @@ pub(super) enum HistoryAction {
     Restore(Restore),
     /// Delete the earlier versions that contain a secret, or those of a path, on all nodes
     ///
-    /// With --stdin, every version that contains the text goes, and the current files and backups that have it are
-    /// named. With a path, its versions go, and those of its temporary files, the copies of editors and its resolved
+    /// With --stdin, every version that contains the text is deleted, and the current files and backups that have it are
+    /// named. With a path, its versions are deleted, and those of its temporary files, the copies of editors and its resolved
     /// conflicts; other files are not searched. Each node also clears the unused parts of its database. Fails if nothing
     /// is found, if a current file or a backup has the secret, or if a node has not confirmed. A node that is offline forgets when it returns.
     Forget {
@@ -79,11 +79,11 @@ pub(super) struct Restore {
     path: OsString,
     /// Number of a version of the file in the list
     version: Option<String>,
-    /// Go back to a time: '10 minutes ago', '14:30', 'yesterday 9am', '2026-12-23 14:30'; local time,
+    /// Roll back to a time: '10 minutes ago', '14:30', 'yesterday 9am', '2026-12-23 14:30'; local time,
     /// unless it ends in Z, UTC or an offset such as +0100
     #[arg(long, value_name = "TIME", conflicts_with = "before")]
     at: Option<String>,
-    /// Go back to just before the change with this number in the list
+    /// Roll back to just before the change with this number in the list
     #[arg(long, value_name = "VERSION")]
     before: Option<u64>,
     /// Print the changes without making them

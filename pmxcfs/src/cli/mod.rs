@@ -40,11 +40,11 @@ const LONG_ABOUT: &str = "\
 Replicated configuration file system for clusters.
 
 Mounts a small file system, by default at /etc/pve, whose files are the same on all nodes of a \
-cluster. A change made on one node is ordered and applied on all of them before the call that \
-made it returns. A node that is not connected to a majority of the nodes is read-only.
+cluster. A call that changes a file returns once a majority of the nodes has stored the change, \
+and all connected nodes show it. A node that is not connected to a majority of the nodes is read-only.
 
 The tree is kept in memory and in a SQLite database on each node. Messages between the nodes go \
-through Corosync, which has to run on each of them. With --local, or as long as the tree has no \
+through Corosync, which must run on each of them. With --local, or as long as the tree has no \
 corosync.conf, the node is standalone and needs nothing else.";
 
 const AFTER_HELP: &str = "\

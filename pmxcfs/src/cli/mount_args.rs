@@ -15,8 +15,8 @@ use super::options::Mountpoint;
 const WAIT_CODES: &str = "\
 Exit codes:
   0    no node that is online and shares the service has a turn left to take
-  1    the rollout has stopped, the service is down on a node, or a copy was edited
-  75   the rollout has not ended in time
+  1    the rollout stopped, the service is down on a node, or a local copy was edited
+  75   the rollout did not end in time
   255  any other error";
 
 /// Arguments of [`super::Command::Rollout`].
@@ -41,10 +41,10 @@ pub(super) struct RolloutOptions {
 /// Arguments of [`super::Command::Share`].
 #[derive(Args, Clone, Debug)]
 pub(super) struct ShareOptions {
-    /// Name of the directory at the top of /etc/pve; it is created if it is missing
+    /// Name of the share, and of its entry at the top of /etc/pve
     #[arg(value_parser = service_name)]
     pub(super) name: String,
-    /// New or empty directory for the copy, such as /etc/nginx/cluster; only root may be able to write those above it
+    /// Directory of the local copy, new or empty unless you add --adopt; only root may be able to write those above it
     pub(super) directory: PathBuf,
     /// Take over a DIRECTORY that has files, such as /etc/nginx
     ///
@@ -61,7 +61,7 @@ pub(super) struct ShareOptions {
     /// List what would happen to DIRECTORY without changing anything
     #[arg(long, requires = "adopt")]
     pub(super) dry_run: bool,
-    /// Service that reads the copy; can be repeated [default: NAME]
+    /// Service that reads the local copy; can be repeated [default: NAME]
     #[arg(long, value_name = "UNIT", value_parser = unit_name)]
     pub(super) unit: Vec<String>,
     /// Reload nothing, as for scripts
@@ -98,7 +98,7 @@ pub(super) struct DeployOptions {
 /// The options that a deploy and its undo have in common.
 #[derive(Args, Clone, Debug)]
 pub(super) struct HowToDeploy {
-    /// Name and check the changes without making them
+    /// List and check the changes without making them
     #[arg(long)]
     dry_run: bool,
     /// Also print the changed lines, even those of private files
@@ -145,7 +145,7 @@ pub(super) struct DeploysOptions {
 /// What to do with a deploy.
 #[derive(Clone, Debug, Subcommand)]
 enum DeploysAction {
-    /// Name what a deploy has changed
+    /// List the paths that a deploy changed
     Diff {
         /// Name of the share
         #[arg(value_parser = service_name)]
@@ -168,17 +168,17 @@ enum DeploysAction {
         name: String,
         /// New or empty directory
         directory: PathBuf,
-        /// Number of the deploy [default: the present one]
+        /// Number of the deploy [default: the current one]
         number: Option<u64>,
         #[command(flatten)]
         mount: Mountpoint,
     },
-    /// Deploy earlier files again; this asks, waits, rolls back and exits as 'pmxcfs deploy' does
+    /// Roll back to an earlier deploy; this asks, waits and exits as 'pmxcfs deploy' does
     Undo {
         /// Name of the share
         #[arg(value_parser = service_name)]
         name: String,
-        /// Number of the deploy to return to [default: the last good one before the present one]
+        /// Number of the deploy to roll back to [default: the last good one before the current one]
         number: Option<u64>,
         #[command(flatten)]
         how: HowToDeploy,
@@ -188,10 +188,10 @@ enum DeploysAction {
 /// What to do with a rollout.
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum SharesAction {
-    /// Wait until the present files have reached the service on all nodes that are online
+    /// Wait until the latest files have reached the service on all nodes that are online
     #[command(after_long_help = WAIT_CODES)]
     Wait {
-        /// Name of the shared directory
+        /// Name of the share
         #[arg(value_parser = service_name)]
         name: String,
         /// Give up after this many seconds
@@ -203,12 +203,12 @@ pub(super) enum SharesAction {
         #[command(flatten)]
         mount: Mountpoint,
     },
-    /// Begin a stopped rollout again, on the node where it has failed
+    /// Begin a stopped rollout again, on the node where it failed
     Retry {
-        /// Name of the shared directory
+        /// Name of the share
         #[arg(value_parser = service_name)]
         name: String,
-        /// Roll the present files out even if there are none, or if they close SSH
+        /// Roll the latest files out even if there are none, or if they close SSH
         #[arg(long)]
         force: bool,
         #[command(flatten)]

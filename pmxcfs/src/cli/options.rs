@@ -69,7 +69,7 @@ impl Place {
 /// Option that lets a restore delete what an archive may merely have left out.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct AllowLoss {
-    /// Accept an archive that has none of the present keys, VMs or containers
+    /// Accept an archive that has none of the current keys, VMs or containers
     #[arg(long)]
     pub(super) allow_loss: bool,
 }
@@ -77,7 +77,7 @@ pub(super) struct AllowLoss {
 /// Option that lets old content bring retired keys back.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct RetiredKeys {
-    /// Also bring back keys and join tokens that were retired or revoked
+    /// Also bring back keys and join tokens that were replaced or revoked
     #[arg(long)]
     pub(super) with_retired_keys: bool,
 }

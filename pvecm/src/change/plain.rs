@@ -40,7 +40,7 @@ pub(crate) struct Plain {
 enum State {
     /// Plain
     On,
-    /// A drop-in for Proxmox VE
+    /// A drop-in host, which behaves like a node of Proxmox VE
     Off,
 }
 
@@ -89,12 +89,12 @@ pub(crate) fn run(
     }
     if opened.is_some() && !yes {
         let unasked = "the cluster has plain members; to open their files, add --yes";
-        confirm(&machine, "Make this host a drop-in", unasked)?;
+        confirm(&machine, "Make this a drop-in host", unasked)?;
     }
     keys.iter().for_each(|line| notice(line));
     let (command, result) = match state {
         State::On => ("pvecm plain on", "this host is plain"),
-        State::Off => ("pvecm plain off", "this host is a drop-in for Proxmox VE"),
+        State::Off => ("pvecm plain off", "this is a drop-in host"),
     };
     run_on_node(node, command, &mut switch).map_err(|failure| {
         failure

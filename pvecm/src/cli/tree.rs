@@ -59,7 +59,7 @@ pub(crate) enum Command {
     Create(Create),
     /// Join this node to an existing cluster.
     ///
-    /// The cluster's files replace those in /etc/pve. If you have saved files there, the command names them and asks;
+    /// The cluster's files replace those in /etc/pve. If you saved files there, the command names them and asks;
     /// without a terminal, it needs --replace-files. A drop-in host also asks before it joins plain ones, or needs --as-drop-in.
     Add(Add),
     /// Rejoin this node to the cluster that it was in.
@@ -85,7 +85,7 @@ pub(crate) enum Command {
     /// Set the expected votes until the offline nodes are back online.
     ///
     /// Fewer expected votes lower the quorum, so that the remaining nodes can continue without the others.
-    /// Make sure that the offline nodes are powered off: in a split-brain, the copies of /etc/pve diverge,
+    /// Make sure that the offline nodes are powered off: in a split-brain, the replicas of /etc/pve diverge,
     /// and Proxmox VE can run a guest twice. The configured value applies again when the offline nodes
     /// return or Corosync restarts. Waits until /etc/pve is writable.
     Expected(Expected),
@@ -152,6 +152,9 @@ pub(crate) enum Command {
     /// a reboot. Later, the saved copies, the database among them, could overwrite newer changes.
     Undo(Undo),
     /// Show the next free VMID.
+    ///
+    /// Obeys 'next-id' in datacenter.cfg: with unique=1, it offers no VMID that a guest ever had, and with enforce=1, --vmid
+    /// also rejects one that it would not offer. With --vmid, it exits with 2 and names the owner if the VMID is in use.
     Nextid(Nextid),
     /// Wait until the cluster is quorate and /etc/pve is writable.
     WaitQuorum(WaitQuorum),
@@ -163,8 +166,8 @@ pub(crate) enum Command {
     SshKeys(SshKeys),
     /// Report when a problem begins or ends: quorum, nodes, mounts, links, QDevice.
     ///
-    /// Starts with the problems that there are, and continues until it is stopped. A problem counts when it
-    /// has lasted for a second.
+    /// Starts with the current problems, and continues until it is stopped. A new problem is reported after about
+    /// a second. One that a boot or a reload also causes briefly is reported after about 30 seconds.
     Watch(Watch),
     /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
     Metrics(Metrics),
@@ -173,10 +176,10 @@ pub(crate) enum Command {
     /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
     /// /etc/hosts, and restarts the services. Can be repeated, and undone with OLD and NEW exchanged.
     Renumber(Renumber),
-    /// Fetch a corosync.conf that this node has missed, and restart Corosync.
+    /// Fetch a corosync.conf that this node missed, and restart Corosync.
     ///
     /// Asks the API of the other nodes, or else SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
-    /// this by itself while the node has no quorum.
+    /// this automatically while the node has no quorum.
     CatchUp(CatchUp),
     /// Replace the cluster's keys, to shut a removed node out.
     ///
@@ -189,7 +192,7 @@ pub(crate) enum Command {
     ///
     /// The link works once, within five minutes, and also without quorum.
     Login(Login),
-    /// Make this host plain, or a drop-in for Proxmox VE.
+    /// Make this a plain host or a drop-in host.
     ///
     /// A plain host leaves root's SSH files, sshd and cron alone, lets only root read /etc/pve, takes no password on
     /// TCP port 8006, and opens that port only as a member of a cluster. A new installation is plain. Neither direction

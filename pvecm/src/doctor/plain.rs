@@ -24,7 +24,7 @@ pub(super) fn check(host: &Host, facts: &Facts) -> Finding {
         Some(others) if others.is_empty() => check.ok("all members are plain"),
         Some(others) => check.warn(
             plain::reached_by(&others),
-            "on each of them that does not need to be a drop-in, run 'pvecm plain on --dry-run', and then \
+            "on each of them that does not need to be a drop-in host, run 'pvecm plain on --dry-run', and then \
              without that option",
         ),
     }

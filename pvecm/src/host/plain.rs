@@ -88,7 +88,7 @@ impl Host {
         };
         (!plain.is_empty()).then(|| {
             format!(
-                "warning: as a drop-in, this host opens what the plain members ({}) keep to root:{readers}\n  \
+                "warning: as a drop-in host, this node opens what the plain members ({}) keep to root:{readers}\n  \
                  its root password logs in on TCP port 8006, where the cluster's files can be changed",
                 listed(plain)
             )

@@ -222,7 +222,7 @@ fn drop_in_asks_before_it_opens_plain_members() {
     nodes.pvecm(2, "plain on");
     fails_with(&nodes, 2, "plain off </dev/null", 2, OPENS);
     assert!(nodes.host(2).path("/etc/pmxcfs.plain").exists());
-    assert_contains(&answer("yes", "plain off"), "this host is a drop-in for");
+    assert_contains(&answer("yes", "plain off"), "this is a drop-in host");
 }
 
 #[test]

@@ -263,13 +263,13 @@ fn ask_about_opening(
     if plan.may_open {
         return Ok(());
     }
-    let unasked = "this host is a drop-in, and the cluster has plain members; to accept that, join with --as-drop-in";
+    let unasked = "this is a drop-in host, and the cluster has plain members; to accept that, join with --as-drop-in";
     if !host.has_proxmox_ve() {
         machine.report(
             "to keep them closed, run 'pvecm plain on' on this host, and join with a token",
         );
     }
-    confirm(machine, "Join as a drop-in", unasked)?;
+    confirm(machine, "Join as a drop-in host", unasked)?;
     plan.may_open = true;
     Ok(())
 }

@@ -6,6 +6,19 @@
 //! which says whether it has quorum.
 //!
 //! The number ends with a digest of the request, so both proofs cover the task and its input.
+//!
+//! | call under `/pvecm/member` | key |
+//! |---|---|
+//! | GET `corosync.conf` | `ring`: `/etc/corosync/authkey` |
+//! | POST `qdevice` and `rotate-keys`, with `task` and `input` | `login`: `/etc/pve/priv/authkey.key` |
+//!
+//! A request carries `Authorization: PVEMember=KEY:NUMBER:PROOF`, and the response has `text`, `quorate` and `proof`.
+//! A proof is the hexadecimal HMAC-SHA256 of four lines: `PVEMember request`, `PVEMember answer` or
+//! `PVEMember quorate answer`; the fingerprint; the number; and the text, which is empty in a request.
+//!
+//! The digest follows a dot. It is the hexadecimal SHA-256 of the method, a space, the path after `/api2/json`, a line
+//! break, and the parameters as a form: sorted by name, with all but the unreserved characters percent-encoded. The
+//! server answers 401 if the digest is missing or wrong, or if the number is among the last 4,096 that it accepted.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;

@@ -149,8 +149,8 @@ fn check_gone(what: &str, missing: &[&str], has_remains: bool, has_backups: bool
     );
     ensure!(
         !has_backups,
-        "{what} is still in the backups named above; make a new one with 'pmxcfs backup', and delete \
-         those as shown"
+        "{what} is still in the backups named above; create a new one with 'pmxcfs backup --full', and \
+         delete those as shown"
     );
     Ok(())
 }
