@@ -10,6 +10,9 @@
 //! | `bash/NAME`, `zsh/_NAME`, `fish/NAME.fish` | completions |
 //! | `proxmox-ve/` | the same for `pvecm` under its name on Proxmox VE |
 
+#[cfg(test)]
+mod manual;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
