@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     process::ExitCode,
     sync::{
         Mutex, PoisonError,
@@ -46,9 +47,12 @@ struct Arguments {
     /// A fault of each history, in place of those that the seed determines; can be repeated
     #[arg(long, conflicts_with = "rings", value_enum, value_delimiter = ',')]
     fault: Vec<replication::Fault>,
-    /// Go on after a failure, and print one line for each
+    /// Continue after a failure, and print one line for each
     #[arg(long)]
     keep_going: bool,
+    /// Print the hash of each history, in the order of the seeds, and the totals on standard error
+    #[arg(long, requires = "histories")]
+    hashes: bool,
     /// Print all events of the history
     #[arg(long, conflicts_with_all = ["histories", "minutes"])]
     log: bool,
@@ -63,8 +67,18 @@ thread_local! {
 #[derive(Debug)]
 struct Outcome {
     line: String,
+    hash: u64,
     failure: Option<String>,
     counts: Counts,
+}
+
+/// The results of a campaign so far.
+#[derive(Debug, Default)]
+struct Totals {
+    histories: u64,
+    counts: Counts,
+    /// By seed; only with `--hashes`.
+    hashes: BTreeMap<u64, u64>,
 }
 
 /// Event counts of one of the simulators.
@@ -119,6 +133,7 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
     };
     Outcome {
         line: format!("steps {steps} hash {hash:016x} {}", counts.text(arguments)),
+        hash,
         failure,
         counts,
     }
@@ -135,7 +150,9 @@ fn main() -> ExitCode {
         .seed
         .or(arguments.from)
         .unwrap_or_else(|| clock::since_1970().as_secs() * 1000);
-    println!("first seed {first}");
+    if !arguments.hashes {
+        println!("first seed {first}");
+    }
     let one = arguments.histories.is_none() && arguments.minutes.is_none();
     if one {
         return finish(&run(first, &arguments));
@@ -163,12 +180,12 @@ fn campaign(first: u64, last: u64, limit: Duration, arguments: &Arguments) -> Ex
     let start = clock::now();
     let next = AtomicU64::new(first);
     let failed = AtomicBool::new(false);
-    let done = Mutex::new((0u64, Counts::default()));
+    let done = Mutex::new(Totals::default());
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads {
             scope.spawn(|| {
-                let goes_on = || arguments.keep_going || !failed.load(Ordering::Relaxed);
-                while goes_on() && start.elapsed() < limit {
+                let continues = || arguments.keep_going || !failed.load(Ordering::Relaxed);
+                while continues() && start.elapsed() < limit {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= last {
                         break;
@@ -183,18 +200,31 @@ fn campaign(first: u64, last: u64, limit: Duration, arguments: &Arguments) -> Ex
                         }
                     }
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
-                    done.0 += 1;
-                    done.1.add(outcome.counts);
+                    done.histories += 1;
+                    done.counts.add(outcome.counts);
+                    if arguments.hashes {
+                        done.hashes.insert(seed, outcome.hash);
+                    }
                 }
             });
         }
     });
-    let (count, counts) = *done.lock().unwrap_or_else(PoisonError::into_inner);
-    println!(
-        "{count} histories in {:.1} s, {}",
+    let done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    for (seed, hash) in done.hashes {
+        println!("{seed} {hash:016x}");
+    }
+    let totals = format!(
+        "{} histories in {:.1} s, {}",
+        done.histories,
         start.elapsed().as_secs_f64(),
-        counts.text(arguments)
+        done.counts.text(arguments)
     );
+    if arguments.hashes {
+        // The time would make the outputs of two runs differ.
+        eprintln!("{totals}");
+    } else {
+        println!("{totals}");
+    }
     if failed.load(Ordering::Relaxed) {
         ExitCode::FAILURE
     } else {

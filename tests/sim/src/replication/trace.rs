@@ -1,5 +1,5 @@
 //! The event log of a history: the most recent events for failure reports, and a hash of all
-//! events.
+//! events and of everything that the daemons have decided.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use super::net::Node;
 const KEPT: usize = 200;
 
 #[derive(Clone, Debug)]
-struct Happened {
+struct Entry {
     at_ms: u64,
     node: Node,
     what: &'static str,
@@ -21,7 +21,7 @@ struct Happened {
     text: String,
 }
 
-impl fmt::Display for Happened {
+impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b] = self.data;
         let (secs, ms) = (self.at_ms / 1000, self.at_ms % 1000);
@@ -55,7 +55,7 @@ fn mode_name(mode: u64) -> &'static str {
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     hasher: DefaultHasher,
-    last: VecDeque<Happened>,
+    last: VecDeque<Entry>,
     /// Whether each event is printed at once.
     pub(crate) is_loud: bool,
 }
@@ -64,7 +64,7 @@ impl Trace {
     /// Adds an event.
     pub(crate) fn add(&mut self, at_ms: u64, node: Node, what: &'static str, data: [u64; 2]) {
         (at_ms, node, what, data).hash(&mut self.hasher);
-        self.keep(Happened {
+        self.keep(Entry {
             at_ms,
             node,
             what,
@@ -76,7 +76,7 @@ impl Trace {
     /// Adds an event described by a text.
     pub(crate) fn log(&mut self, at_ms: u64, node: Node, text: String) {
         (at_ms, node, &text).hash(&mut self.hasher);
-        self.keep(Happened {
+        self.keep(Entry {
             at_ms,
             node,
             what: "",
@@ -85,14 +85,20 @@ impl Trace {
         });
     }
 
-    fn keep(&mut self, happened: Happened) {
+    /// Returns the hasher, for something that a node has done and that is not worth a line in the log.
+    pub(crate) fn hasher(&mut self, at_ms: u64, node: Node) -> &mut DefaultHasher {
+        (at_ms, node).hash(&mut self.hasher);
+        &mut self.hasher
+    }
+
+    fn keep(&mut self, entry: Entry) {
         if self.is_loud {
-            println!("{happened}");
+            println!("{entry}");
         }
         if self.last.len() == KEPT {
             self.last.pop_front();
         }
-        self.last.push_back(happened);
+        self.last.push_back(entry);
     }
 
     /// Returns the hash of all events so far.

@@ -118,7 +118,7 @@ impl Outputs {
 pub(super) type Mcast<'a> = &'a mut dyn FnMut(&Bytes) -> Result<(), McastError>;
 
 /// What limits the guarantees on a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Summary {
     /// Names of the members that run a legacy daemon, such as the C daemon.
     pub limited_by: Vec<String>,

@@ -1,13 +1,15 @@
-//! A node: the commit rules and the status group as the daemon ships them, with models of the
-//! threads that serve them.
+//! A simulated node: the daemon's real committer and status group, with models of the threads that
+//! drive them.
 
 mod clients;
 mod legacy;
 mod membership;
 mod outputs;
+mod witness;
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    hash::Hash as _,
     time::{Duration, Instant},
 };
 
@@ -103,17 +105,17 @@ pub(crate) struct Daemon {
     pub is_refused: bool,
     /// Whether it accepts changes without a majority.
     is_offline: bool,
-    /// The last tree that it has made then. It may show that only after a majority has taken it.
+    /// The root after its last offline change. It may show that tree only after a majority has adopted it.
     made_offline: Option<Root>,
     /// How many seconds the clock of this node is ahead.
     pub clock_ahead: u64,
     /// Answers to clients.
     pub answers: Vec<(usize, Answer)>,
     config: Engine,
-    /// Outputs that were taken early, and are carried out with those of the next step.
+    /// Outputs that were polled at a loss of quorum. They are carried out with those of the next step.
     settled: Vec<Output>,
     status_group: Membership,
-    /// Stands for the start of the simulation.
+    /// The instant at which the simulation starts.
     origin: Instant,
     connected: bool,
     pub(super) connect_ms: u64,
@@ -137,7 +139,7 @@ pub(crate) struct Daemon {
     jobs: VecDeque<Job>,
     is_syncing: bool,
     published: Tree,
-    /// What it has last put into the database; `None` once the host has lost its runtime directory.
+    /// The last tree that it has stored; `None` once the host has lost its runtime directory.
     stored: Option<Tree>,
     /// The published tree, while the kernel may have an older one.
     unseen: Option<Tree>,
@@ -219,7 +221,7 @@ impl Daemon {
             Engine::Current(committer.into())
         };
         let published = shown.unwrap_or_else(|| tree.clone());
-        // What a node shows before it has synchronized is not promised to be new.
+        // Until a node has synchronized, its tree may be outdated.
         env.check.nodes[node].seen = published.clone();
         Self {
             node,
@@ -392,6 +394,7 @@ impl Daemon {
         self.tick_ms = env.now_ms + TICK_MS;
         if let Engine::Current(committer) = &self.config {
             let pause = committer.deadline(now).saturating_duration_since(now.at);
+            pause.hash(env.trace.hasher(env.now_ms, self.node));
             self.tick_ms = env.now_ms + u64::try_from(pause.as_millis()).unwrap_or(TICK_MS).max(1);
         }
         self.check_limits(env);

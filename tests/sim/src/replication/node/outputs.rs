@@ -1,5 +1,7 @@
-//! Carries out what the commit rules decide, as the daemon's shell does. What its threads do at their
-//! own pace waits for [`Daemon::store`].
+//! The daemon's shell: carries out the outputs of the committer. The work of its other threads, such as
+//! disk writes, is queued until [`Daemon::store`] is called.
+
+use std::hash::Hash as _;
 
 use bytes::Bytes;
 use pmxcfs::{
@@ -11,7 +13,7 @@ use pmxcfs::{
     memdb::Tree,
 };
 
-use super::{Answer, Daemon, Engine, Env};
+use super::{Answer, Daemon, Engine, Env, witness};
 use crate::replication::{
     net::{Group, Refused, node_of},
     options::Defect,
@@ -20,13 +22,14 @@ use crate::replication::{
 impl Daemon {
     /// Takes the steps that are possible.
     pub(super) fn advance(&mut self, env: &mut Env) {
-        self.end_wait(env);
+        self.overrule_wait(env);
         let now = self.now(env);
         let Engine::Current(committer) = &mut self.config else {
             return self.advance_legacy(env);
         };
-        let (member, defect) = (self.member, self.defect);
+        let (node, member, defect) = (self.node, self.member, self.defect);
         committer.advance(now, &mut |message| {
+            message.hash(env.trace.hasher(env.now_ms, node));
             let sent = env
                 .net
                 .send(Group::Config, member, &distorted(message, defect));
@@ -41,11 +44,13 @@ impl Daemon {
         }
         while let Some(datagram) = committer.poll_datagram() {
             let loss = env.options.direct.unwrap_or(0);
+            (datagram.to, &datagram.bytes).hash(env.trace.hasher(env.now_ms, node));
             env.check.counts.datagrams += 1;
             env.net
                 .send_datagram(self.node, datagram, loss, &mut env.rng);
         }
         let summary = committer.summary();
+        witness::hash_status(committer, &summary, env.trace.hasher(env.now_ms, node));
         // The changes of an offline session are still shown while the next synchronization is under way.
         let has_left_minority = !summary.is_synced && committer.has_offline_changes();
         let mut outputs = std::mem::take(&mut self.settled);
@@ -85,7 +90,8 @@ impl Daemon {
         }
     }
 
-    fn end_wait(&mut self, env: &mut Env) {
+    /// Plays the administrator who runs `pmxcfs stop-waiting`, in the histories that have one.
+    fn overrule_wait(&mut self, env: &mut Env) {
         let now = self.now(env);
         let Engine::Current(committer) = &mut self.config else {
             return;
@@ -98,6 +104,7 @@ impl Daemon {
     }
 
     fn carry_out(&mut self, env: &mut Env, output: Output, is_offline: bool) {
+        witness::hash_output(&output, env.trace.hasher(env.now_ms, self.node));
         match output {
             Output::Publish(publication) => {
                 let Publication { tree, changes } = *publication;
@@ -147,7 +154,7 @@ impl Daemon {
         }
     }
 
-    /// Notes the answers that were due when the news of a lost quorum came. A majority has those changes, and
+    /// Marks the calls whose answers were due when the loss of quorum was reported. A majority has those changes, and
     /// the checks of what was acknowledged apply to them. Any later success is a violation.
     pub(super) fn take_settled(&mut self) {
         let Engine::Current(committer) = &mut self.config else {
@@ -192,7 +199,7 @@ impl Daemon {
             counts.offline += 1;
             env.check.relax();
         }
-        // What a daemon of the old protocol answers is not a promise.
+        // The answers of a legacy daemon guarantee nothing.
         let Engine::Current(committer) = &self.config else {
             return;
         };
