@@ -94,12 +94,12 @@ impl<'a> Editor<'a> {
     fn start(world: &'a mut World) -> Result<Self, Failure> {
         let links = *world.rng.pick(&[1, 1, 2, 2, 3]);
         world.cluster.dropped = (links..world.cluster.links).collect();
-        for member in &mut world.members {
-            member.file = world.cluster.clone();
+        for host in &mut world.hosts {
+            host.file = world.cluster.clone();
         }
         world.prepare()?;
-        for member in &mut world.members {
-            member.is_silent = world.rng.chance(300);
+        for host in &mut world.hosts {
+            host.is_silent = world.rng.chance(300);
         }
         let mut editor = Self {
             files: vec![world.cluster.clone()],
@@ -152,7 +152,7 @@ impl<'a> Editor<'a> {
     }
 
     fn node(&self, id: u32) -> &Node {
-        let node = self.world.members[World::at(id)].node.as_ref();
+        let node = self.world.hosts[World::at(id)].node.as_ref();
         node.expect("daemons restart at once")
     }
 
@@ -182,9 +182,9 @@ impl<'a> Editor<'a> {
             let node = self.node(id);
             let is_ready = node.is_synchronized();
             let members = node.members().into_iter();
-            let files = members.map(|member| &self.world.members[World::at(member.0)].file);
+            let files = members.map(|member| &self.world.hosts[World::at(member.0)].file);
             let newest = files.max_by_key(|file| file.version);
-            let own = self.world.members[World::at(id)].file.version;
+            let own = self.world.hosts[World::at(id)].file.version;
             let newer = newest.filter(|file| file.version > own && is_ready && node.is_quorate());
             if let Some(file) = newer.cloned() {
                 self.install(id, file);
@@ -202,7 +202,7 @@ impl<'a> Editor<'a> {
     }
 
     fn install(&mut self, id: u32, file: Cluster) {
-        self.world.member(id).file = file;
+        self.world.host(id).file = file;
         let due = self.world.now + MS * self.world.rng.below(1500);
         self.reloads.entry(id).or_insert(due);
     }
@@ -211,8 +211,8 @@ impl<'a> Editor<'a> {
     fn working_ends(&self, id: u32, way: Way) -> Option<[IpAddr; 2]> {
         let (config, (a, b, link)) = (self.node(id).config(), way);
         let end = |id: u32| {
-            let member = &self.world.members[World::at(id)];
-            listed_address(config, id, link).filter(|address| member.addresses.contains(address))
+            let host = &self.world.hosts[World::at(id)];
+            listed_address(config, id, link).filter(|address| host.addresses.contains(address))
         };
         let ends = [end(a)?, end(b)?];
         (!self.world.network.cut.contains(&way)).then_some(ends)
@@ -307,7 +307,7 @@ impl<'a> Editor<'a> {
         let own = listed.filter(|address| place(*address).0 == id);
         let own = Vec::from_iter(own);
         self.world.note(id, format_args!("has {own:?}"));
-        self.world.member(id).addresses.extend(own);
+        self.world.host(id).addresses.extend(own);
     }
 
     /// Saves up to three files in a row.
@@ -351,7 +351,7 @@ impl<'a> Editor<'a> {
     fn save(&mut self, mut file: Cluster) {
         let newest = self.world.cluster.version;
         let may_save = |id: &u32| {
-            let has_newest = self.world.members[World::at(*id)].file.version == newest;
+            let has_newest = self.world.hosts[World::at(*id)].file.version == newest;
             has_newest && self.node(*id).is_quorate()
         };
         let savers = Vec::from_iter(self.ids().into_iter().filter(may_save));
@@ -458,7 +458,7 @@ impl<'a> Editor<'a> {
                 let text = format!("n{id} has not loaded the file, or keeps an old socket");
                 return Err(Failure::new(APPLIED, text));
             }
-            self.world.member(id).addresses = listed;
+            self.world.host(id).addresses = listed;
         }
         self.pass(SETTLE)?;
         self.expect_ring(ring, APPLIED)

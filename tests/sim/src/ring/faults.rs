@@ -8,7 +8,7 @@ use corosync_lite::{
 
 use super::{
     cluster::{address, place},
-    member::Owner,
+    host::Owner,
     network::{Happening, Packet, Way},
     options::{Fault, NetworkConditions, draw_conditions},
     world::{MS, World},
@@ -59,7 +59,7 @@ impl World {
             Fault::MtuHole => self.mtu_hole(id),
             Fault::LinkUnusable => {
                 let link = self.some_link();
-                self.member(id).unusable.insert(link);
+                self.host(id).unusable.insert(link);
                 self.later(8000, Repair::Usable(id, link));
             }
             Fault::Storm => {
@@ -74,38 +74,38 @@ impl World {
             }
             Fault::Crash | Fault::CrashAndForget => self.kill(fault, id),
             Fault::Leave => {
-                if self.member(id).awake().is_some() {
+                if self.host(id).awake().is_some() {
                     self.leave(id);
                 }
             }
             Fault::Pause => {
-                let member = self.member(id);
-                member.paused = member.node.is_some();
+                let host = self.host(id);
+                host.paused = host.node.is_some();
                 let most = if self.rng.chance(500) { 500 } else { 10_000 };
                 self.later(most, Repair::GoOn(id));
             }
             Fault::ShortPause => {
-                let member = self.member(id);
-                member.paused = member.node.is_some();
+                let host = self.host(id);
+                host.paused = host.node.is_some();
                 self.later(2000, Repair::GoOn(id));
             }
             Fault::Rejection => {
-                self.member(id).rejects = true;
+                self.host(id).rejects = true;
                 self.later(150, Repair::Accept(id));
             }
             Fault::Replay => self.replay(),
             Fault::Garbage => self.garbage(id),
             Fault::Reload => self.change_files(id),
             Fault::Burst => {
-                if self.member(id).awake().is_some() {
-                    for slot in self.member(id).slots() {
+                if self.host(id).awake().is_some() {
+                    for slot in self.host(id).slots() {
                         self.send_some(id, slot, 60);
                     }
                 }
             }
             Fault::KillClients => {
-                if self.member(id).awake().is_some() {
-                    for slot in self.member(id).slots() {
+                if self.host(id).awake().is_some() {
+                    for slot in self.host(id).slots() {
                         self.die(id, slot);
                     }
                 }
@@ -123,12 +123,12 @@ impl World {
         match repair {
             Repair::Boot(id) => self.boot(id),
             Repair::Finish(id, lives) => {
-                if self.member(id).lives == lives {
+                if self.host(id).lives == lives {
                     self.crash(id);
                 }
             }
             Repair::GoOn(id) => self.go_on(id),
-            Repair::Accept(id) => self.member(id).rejects = false,
+            Repair::Accept(id) => self.host(id).rejects = false,
             Repair::Mend(ways) => {
                 for way in ways {
                     self.network.cut.remove(&way);
@@ -141,7 +141,7 @@ impl World {
                 }
             }
             Repair::Usable(id, link) => {
-                self.member(id).unusable.remove(&link);
+                self.host(id).unusable.remove(&link);
             }
             Repair::Calm if self.busy => self.network.conditions = self.options.conditions,
             Repair::Calm => {}
@@ -219,12 +219,12 @@ impl World {
         if fault == Fault::Crash && self.rng.chance(500) {
             // Die while it handles the next events.
             let after = self.rng.below(60);
-            self.member(id).dies_after = Some(after);
+            self.host(id).dies_after = Some(after);
         } else {
             self.crash(id);
         }
         if fault == Fault::CrashAndForget {
-            self.member(id).forget();
+            self.host(id).forget();
             self.crash(id);
         }
         self.later(8000, Repair::Boot(id));
@@ -241,7 +241,7 @@ impl World {
     }
 
     fn garbage(&mut self, id: u32) {
-        let port = self.members[Self::at(id)]
+        let port = self.hosts[Self::at(id)]
             .sockets
             .first()
             .map_or(5405, |spec| spec.bind.port());
@@ -301,10 +301,10 @@ impl World {
             _ if self.options.links == 2 => self.cluster.links = 3 - self.cluster.links,
             _ => {}
         }
-        for member in &mut self.members {
-            member.file = self.cluster.clone();
+        for host in &mut self.hosts {
+            host.file = self.cluster.clone();
         }
-        if self.member(id).awake().is_some() && !self.member(id).is_blocked {
+        if self.host(id).awake().is_some() && !self.host(id).is_blocked {
             self.ask_for_reload(id);
         }
     }

@@ -13,7 +13,7 @@
 //! | [`options`] | the parameters of a history, drawn from its seed |
 //! | `cluster` | the configuration files of the nodes |
 //! | `network` | links: loss, delay, cuts; datagrams in flight |
-//! | `member` | a node with its disk, sockets and processes |
+//! | `host` | a host with its daemon, disk, sockets and processes |
 //! | `world` | the event loop |
 //! | `outputs` | what the nodes send, store, log and answer |
 //! | `workload` | the actions of processes |
@@ -38,8 +38,8 @@ mod check;
 mod cluster;
 mod edits;
 mod faults;
+mod host;
 mod journal;
-mod member;
 mod network;
 pub mod options;
 mod outages;
@@ -54,7 +54,7 @@ mod world;
 pub use self::{
     check::Counts,
     cluster::Cluster,
-    member::Observed,
+    host::Observed,
     options::{Defect, Fault, Options},
     scenario::{Process, Scenario},
     trial::{Incident, Outcome, Tunnel},

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use corosync_lite::proto::srp::Phase;
 
 use super::{
-    member::Member,
+    host::Host,
     world::{MS, World},
 };
 use crate::report::Failure;
@@ -50,7 +50,7 @@ impl World {
         let mut broken_at = self.now;
         while self.now < broken_at + lasting {
             self.run_until(self.now + STEP)?;
-            if !self.is_whole() || !self.members.iter().all(is_operational) {
+            if !self.is_whole() || !self.hosts.iter().all(is_operational) {
                 broken_at = self.now;
             }
             if broken_at > end + STUCK {
@@ -91,7 +91,7 @@ impl World {
     }
 }
 
-fn is_operational(member: &Member) -> bool {
-    let node = member.node.as_ref();
+fn is_operational(host: &Host) -> bool {
+    let node = host.node.as_ref();
     node.is_some_and(|node| node.phase() == Phase::Operational)
 }

@@ -12,7 +12,7 @@ use super::{
     check::Claim,
     cluster::{Machine, address, place},
     faults::Repair,
-    member::Owner,
+    host::Owner,
     network::{Happening, Packet},
     options::Defect,
     world::{MS, World},
@@ -28,11 +28,11 @@ impl World {
     pub(super) fn drain(&mut self, id: u32) {
         let at = Self::at(id);
         loop {
-            let member = &mut self.members[at];
-            let Some(output) = member.node.as_mut().and_then(Node::poll_output) else {
+            let host = &mut self.hosts[at];
+            let Some(output) = host.node.as_mut().and_then(Node::poll_output) else {
                 break;
             };
-            if let Some(left) = &mut member.dies_after {
+            if let Some(left) = &mut host.dies_after {
                 if *left == 0 {
                     self.crash(id);
                     return;
@@ -41,12 +41,12 @@ impl World {
             }
             self.carry_out(id, output);
         }
-        let member = &mut self.members[at];
-        if std::mem::take(&mut member.reload_wanted) {
+        let host = &mut self.hosts[at];
+        if std::mem::take(&mut host.reload_wanted) {
             self.reload(id);
             return;
         }
-        if std::mem::take(&mut member.must_stop) {
+        if std::mem::take(&mut host.must_stop) {
             self.note(id, format_args!("shuts down"));
             self.leave(id);
             return;
@@ -59,12 +59,12 @@ impl World {
     pub(super) fn leave(&mut self, id: u32) {
         self.with(id, Node::leave);
         let restart = self.now + MS * self.rng.between(100, 4000);
-        let member = self.member(id);
-        if let Some(node) = &member.node {
+        let host = self.host(id);
+        if let Some(node) = &host.node {
             if node.is_stopped() {
                 self.crash(id);
             } else {
-                let exit = Repair::Finish(id, member.lives);
+                let exit = Repair::Finish(id, host.lives);
                 self.agenda
                     .plan(self.now + 1500 * MS, Happening::Repair(exit));
             }
@@ -75,8 +75,8 @@ impl World {
 
     /// Checks a node after its outputs were executed.
     fn look_at(&mut self, id: u32) {
-        let member = &self.members[Self::at(id)];
-        let Some(node) = &member.node else { return };
+        let host = &self.hosts[Self::at(id)];
+        let Some(node) = &host.node else { return };
         if node.queued() > QUEUED_MAX {
             let text = format!("n{id} queues {} messages", node.queued());
             self.check.fail("queues are bounded", text);
@@ -91,9 +91,9 @@ impl World {
             replicas.set_quorate(id, node.is_quorate());
         }
         // During a synchronization, the last count stands.
-        let seq = member.installed_seq;
+        let seq = host.installed_seq;
         let is_counted = |claim: &Claim| claim.seq == seq || !node.is_synchronized();
-        let is_same = member
+        let is_same = host
             .claim
             .as_ref()
             .map_or(!quorate, |it| quorate && is_counted(it));
@@ -103,37 +103,37 @@ impl World {
                 seq,
                 members: node.members(),
             });
-            self.member(id).claim = claim;
+            self.host(id).claim = claim;
             self.note_claims();
         }
     }
 
     /// Shows the checker which running nodes call themselves quorate.
     pub(super) fn note_claims(&mut self) {
-        let running = self.members.iter().filter(|member| !member.paused);
-        let claims: Vec<_> = running.filter_map(|member| member.claim.as_ref()).collect();
-        let nodes = self.members.len();
+        let running = self.hosts.iter().filter(|host| !host.paused);
+        let claims: Vec<_> = running.filter_map(|host| host.claim.as_ref()).collect();
+        let nodes = self.hosts.len();
         self.check.overlap.note(self.now, &claims, nodes);
     }
 
     fn plan_wake(&mut self, id: u32) {
         let (base, now) = (self.base, self.now);
-        let member = &mut self.members[Self::at(id)];
-        let Some(due) = member.node.as_ref().and_then(Node::poll_timeout) else {
+        let host = &mut self.hosts[Self::at(id)];
+        let Some(due) = host.node.as_ref().and_then(Node::poll_timeout) else {
             return;
         };
         let due = due.saturating_duration_since(base).as_nanos();
         let earliest = now + u64::from(!self.agenda.timers_last);
         let due = u64::try_from(due).unwrap_or(u64::MAX).max(earliest);
-        if member.wake_at.is_none_or(|planned| due < planned) {
-            member.wake_at = Some(due);
+        if host.wake_at.is_none_or(|planned| due < planned) {
+            host.wake_at = Some(due);
             self.agenda.plan(due, Happening::Wake(id));
         }
     }
 
     fn carry_out(&mut self, id: u32, output: Output) {
-        let member = &mut self.members[Self::at(id)];
-        if let Some(observed) = &mut member.observed {
+        let host = &mut self.hosts[Self::at(id)];
+        if let Some(observed) = &mut host.observed {
             observed.add(output.clone());
             // The test decides whether and when these happen.
             if matches!(output, Output::Reload | Output::Shutdown(_)) {
@@ -143,23 +143,23 @@ impl World {
         match output {
             Output::Transmit(transmit) => self.transmit(id, &transmit),
             Output::PersistRing(seq) => {
-                if seq <= member.stored.ring_seq {
-                    let text = format!("n{id}: {seq} after {}", member.stored.ring_seq);
+                if seq <= host.stored.ring_seq {
+                    let text = format!("n{id}: {seq} after {}", host.stored.ring_seq);
                     self.check.fail("ring sequences increase", text);
                 }
-                member.stored.ring_seq = seq;
+                host.stored.ring_seq = seq;
             }
-            Output::PersistExpectedVotes(votes) => member.stored.expected_votes = Some(votes),
+            Output::PersistExpectedVotes(votes) => host.stored.expected_votes = Some(votes),
             Output::Respond(client, response) => self.respond(id, client, &response),
             Output::Event(client, event) => self.event(id, client, event),
-            Output::FlowControl(Service::Cpg, flow) => member.is_blocked = flow == Flow::Blocked,
+            Output::FlowControl(Service::Cpg, flow) => host.is_blocked = flow == Flow::Blocked,
             Output::FlowControl(..) | Output::ReopenLogs => {}
             Output::Sockets => {
-                member.sockets = member.node.as_ref().map(Node::sockets).unwrap_or_default();
+                host.sockets = host.node.as_ref().map(Node::sockets).unwrap_or_default();
             }
-            Output::Reload => member.reload_wanted = true,
+            Output::Reload => host.reload_wanted = true,
             Output::Shutdown(reason) => {
-                member.must_stop = true;
+                host.must_stop = true;
                 self.note(id, format_args!("shutdown: {reason}"));
             }
             Output::Log(log) => self.log(id, &log),
@@ -176,16 +176,16 @@ impl World {
                 joined,
                 ..
             } => {
-                let member = &mut self.members[Self::at(id)];
-                if ring.seq > member.stored.ring_seq {
+                let host = &mut self.hosts[Self::at(id)];
+                if ring.seq > host.stored.ring_seq {
                     let text = format!("n{id} is in ring {ring}");
                     self.check.fail("stored before used", text);
                 }
-                if ring.seq <= member.installed_seq {
-                    let text = format!("n{id}: {ring} after {}", member.installed_seq);
+                if ring.seq <= host.installed_seq {
+                    let text = format!("n{id}: {ring} after {}", host.installed_seq);
                     self.check.fail("ring sequences increase", text);
                 }
-                member.installed_seq = ring.seq;
+                host.installed_seq = ring.seq;
                 self.check.installed(id, *ring, members, joined);
             }
             Log::Synchronized(ring) => self.check.synchronized(id, *ring),
@@ -195,10 +195,10 @@ impl World {
 
     fn transmit(&mut self, id: u32, transmit: &Transmit) {
         let now = self.instant();
-        let member = &mut self.members[Self::at(id)];
-        let Some(spec) = member.sockets.iter().find(|it| it.id == transmit.socket) else {
-            let wanted = member.node.as_ref().map(Node::sockets).unwrap_or_default();
-            if member.observed.is_some() && wanted.iter().all(|it| it.id != transmit.socket) {
+        let host = &mut self.hosts[Self::at(id)];
+        let Some(spec) = host.sockets.iter().find(|it| it.id == transmit.socket) else {
+            let wanted = host.node.as_ref().map(Node::sockets).unwrap_or_default();
+            if host.observed.is_some() && wanted.iter().all(|it| it.id != transmit.socket) {
                 let text = format!("n{id} sends on {:?}", transmit.socket);
                 self.check.fail("sockets are asked for", text);
             }
@@ -208,24 +208,24 @@ impl World {
         let (_, link) = place(from.ip());
         let mtu = self.network.mtu;
         let exceeds = |mtu| HEADERS + transmit.datagram.len() > usize::from(mtu);
-        let failure = if member.unusable.contains(&link) || !member.addresses.contains(&from.ip()) {
+        let failure = if host.unusable.contains(&link) || !host.addresses.contains(&from.ip()) {
             Some(SendFailure::LinkUnusable)
-        } else if member.is_filtered {
+        } else if host.is_filtered {
             Some(SendFailure::Other)
         } else if dont_fragment && mtu.is_some_and(exceeds) {
             Some(SendFailure::TooLarge { mtu })
         } else {
             None
         };
-        if let (Some(failure), Some(node)) = (failure, &mut member.node) {
+        if let (Some(failure), Some(node)) = (failure, &mut host.node) {
             node.handle_send_failure(now, transmit, failure);
-            if member.has_rejected {
+            if host.has_rejected {
                 node.handle_rejecting_firewall(now);
             }
             return;
         }
         let sent = self.network.leave(self.now, from, transmit.datagram.len());
-        let sent = match (sent, &mut member.node) {
+        let sent = match (sent, &mut host.node) {
             (Ok(sent), _) => sent,
             (Err(true), Some(node)) => {
                 node.handle_no_room(now, vec![transmit.clone()]);
@@ -257,12 +257,12 @@ impl World {
 
     /// Reloads the configuration file of a node.
     pub(super) fn reload(&mut self, id: u32) {
-        let member = self.member(id);
-        let Some(running) = member.node.as_ref().map(|node| node.config().clone()) else {
+        let host = self.host(id);
+        let Some(running) = host.node.as_ref().map(|node| node.config().clone()) else {
             return;
         };
-        let result = Reload::of_file(&running, member.file.text().as_bytes(), [], &Machine(id));
-        let version = member.file.version;
+        let result = Reload::of_file(&running, host.file.text().as_bytes(), [], &Machine(id));
+        let version = host.file.version;
         let is_move = |change: &Change| matches!(change, Change::AddressChanged { .. });
         let result = result.and_then(|reload| {
             match self.options.corosync.contains(&id) && reload.plan.changes.iter().any(is_move) {
@@ -280,7 +280,7 @@ impl World {
     }
 
     fn respond(&mut self, id: u32, client: ClientId, response: &Response) {
-        let owner = self.members[Self::at(id)].owners.get(&client).copied();
+        let owner = self.hosts[Self::at(id)].owners.get(&client).copied();
         self.journal.mix((self.now, id, client));
         if let (Some(owner), Response::Cpg(response)) = (owner, response) {
             self.responded(id, owner, response);
@@ -288,7 +288,7 @@ impl World {
     }
 
     fn event(&mut self, id: u32, client: ClientId, event: ClientEvent) {
-        let owner = self.members[Self::at(id)].owners.get(&client).copied();
+        let owner = self.hosts[Self::at(id)].owners.get(&client).copied();
         match event {
             ClientEvent::Cpg(event) => {
                 if self.options.defect.is_some_and(|(_, at)| at == id) {

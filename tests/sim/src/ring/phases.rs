@@ -3,7 +3,7 @@
 use corosync_lite::proto::node::Node;
 
 use super::{
-    member::Stage,
+    host::Stage,
     network::Happening,
     options::{Defect, Fault},
     replicas::Replicas,
@@ -39,8 +39,8 @@ impl World {
         if self.check.rings() != rings {
             return Err(Failure::new("the ring is stable", "a new one formed"));
         }
-        let joined = self.members.iter().flat_map(|member| {
-            let processes = member.processes.iter();
+        let joined = self.hosts.iter().flat_map(|host| {
+            let processes = host.processes.iter();
             let joined = processes.filter(|process| process.stage == Stage::Joined);
             joined.map(|process| (process.pid, process.sent))
         });
@@ -56,7 +56,7 @@ impl World {
             let at = MS * self.rng.below(BOOT_MS);
             let boot = super::faults::Repair::Boot(id);
             self.agenda.plan(at, Happening::Repair(boot));
-            for slot in self.members[Self::at(id)].slots() {
+            for slot in self.hosts[Self::at(id)].slots() {
                 let at = at + MS * self.rng.below(1000);
                 self.agenda.plan(at, Happening::Operation(id, slot));
             }
@@ -81,16 +81,16 @@ impl World {
             _ => None,
         };
         for id in 1..=self.options.nodes {
-            let member = self.member(id);
-            member.unusable.clear();
-            (member.rejects, member.is_filtered, member.has_rejected) = (false, false, false);
-            member.dies_after = None;
+            let host = self.host(id);
+            host.unusable.clear();
+            (host.rejects, host.is_filtered, host.has_rejected) = (false, false, false);
+            host.dies_after = None;
             if Some(id) == away {
                 self.crash(id);
                 continue;
             }
             self.go_on(id);
-            let leaves = self.members[Self::at(id)]
+            let leaves = self.hosts[Self::at(id)]
                 .node
                 .as_ref()
                 .is_some_and(Node::is_stopped);
@@ -108,8 +108,8 @@ impl World {
     fn agree_on_files(&mut self) {
         for id in 1..=self.options.nodes {
             let version = self.cluster.version;
-            let member = self.member(id);
-            let Some(node) = &member.node else { continue };
+            let host = self.host(id);
+            let Some(node) = &host.node else { continue };
             if node.config().totem.config_version != version {
                 self.crash(id);
                 self.boot(id);
@@ -166,23 +166,23 @@ impl World {
 
     /// Returns whether all nodes are in one ring and quorate.
     pub(super) fn is_whole(&self) -> bool {
-        let Some(first) = self.members.first().and_then(|it| it.node.as_ref()) else {
+        let Some(first) = self.hosts.first().and_then(|it| it.node.as_ref()) else {
             return false;
         };
         let is_in = |node: &Node| {
             node.ring() == first.ring()
-                && node.members().len() == self.members.len()
+                && node.members().len() == self.hosts.len()
                 && node.is_synchronized()
                 && node.is_quorate()
         };
-        let mut nodes = self.members.iter().map(|member| member.node.as_ref());
+        let mut nodes = self.hosts.iter().map(|host| host.node.as_ref());
         nodes.all(|node| node.is_some_and(is_in))
     }
 
     /// Lets each process send one more message and waits until all of them are delivered.
     fn say_hello(&mut self) -> Result<(), Failure> {
         for id in 1..=self.options.nodes {
-            for slot in self.members[Self::at(id)].slots() {
+            for slot in self.hosts[Self::at(id)].slots() {
                 self.send_some(id, slot, 1);
             }
         }
@@ -198,7 +198,7 @@ impl World {
 
     /// Returns the processes that have not received all their own messages: PID, sent, received.
     fn missing(&self) -> Vec<(u32, u32, u32)> {
-        let processes = self.members.iter().flat_map(|member| &member.processes);
+        let processes = self.hosts.iter().flat_map(|host| &host.processes);
         let joined = processes.filter(|process| process.stage == Stage::Joined);
         joined
             .map(|process| (process.pid, process.sent, self.check.own(process.pid)))

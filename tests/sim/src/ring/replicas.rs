@@ -13,7 +13,7 @@ use pmxcfs::{memdb::Op, wire::MemberId};
 
 use super::{
     check::Ring,
-    member::Owner,
+    host::Owner,
     network::Happening,
     options::Options,
     world::{MS, World},
@@ -231,8 +231,8 @@ impl World {
     fn carry_requests(&mut self, id: u32) {
         let at = Self::at(id);
         loop {
-            let member = &mut self.members[at];
-            if member.awake().is_none() || member.is_blocked {
+            let host = &mut self.hosts[at];
+            if host.awake().is_none() || host.is_blocked {
                 return;
             }
             let Some(replicas) = &mut self.replicas else {

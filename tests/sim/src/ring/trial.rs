@@ -161,16 +161,16 @@ impl World {
             }
             Incident::Deaf(id) => self.sever(|_, to| to == id),
             Incident::Mute(id) => self.sever(|from, _| from == id),
-            Incident::Rejects(id) => self.member(id).rejects = true,
+            Incident::Rejects(id) => self.host(id).rejects = true,
             Incident::Filtered(id, rejects) => {
                 self.sever(|_, to| to == id && !rejects);
-                let member = self.member(id);
-                (member.is_filtered, member.rejects) = (true, rejects);
+                let host = self.host(id);
+                (host.is_filtered, host.rejects) = (true, rejects);
             }
-            Incident::Paused(id) => self.member(id).paused = true,
+            Incident::Paused(id) => self.host(id).paused = true,
             Incident::Killed(id) => {
                 self.crash(id);
-                self.member(id).rejects = true;
+                self.host(id).rejects = true;
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use corosync_lite::{
 
 use super::{
     check::payload,
-    member::{Member, Owner, Process, Stage},
+    host::{Host, Owner, Process, Stage},
     network::Happening,
     options::Defect,
     world::{MS, World},
@@ -34,7 +34,7 @@ impl World {
         let gap = self.rng.between(1, 2 * self.options.operation_gap_ms);
         self.agenda
             .plan(self.now + gap * MS, Happening::Operation(id, slot));
-        if self.member(id).awake().is_none() {
+        if self.host(id).awake().is_none() {
             return;
         }
         let process = self.process(id, slot);
@@ -60,7 +60,7 @@ impl World {
 
     /// Sends the remaining parts of a message, even if no new messages are started.
     fn finish_partial(&mut self, id: u32, slot: u32) {
-        let is_awake = self.member(id).awake().is_some();
+        let is_awake = self.host(id).awake().is_some();
         let process = self.process(id, slot);
         if process.stage == Stage::Joined && process.partial.is_some() {
             if is_awake {
@@ -73,7 +73,7 @@ impl World {
 
     fn process(&mut self, id: u32, slot: u32) -> &mut Process {
         let slot = usize::try_from(slot).unwrap_or(0);
-        &mut self.member(id).processes[slot]
+        &mut self.host(id).processes[slot]
     }
 
     fn appear(&mut self, id: u32, slot: u32) {
@@ -86,7 +86,7 @@ impl World {
     }
 
     fn join(&mut self, id: u32, slot: u32) {
-        if self.member(id).is_blocked {
+        if self.host(id).is_blocked {
             return;
         }
         let pid = self.new_number();
@@ -110,7 +110,7 @@ impl World {
     }
 
     fn quit(&mut self, id: u32, slot: u32) {
-        if self.member(id).is_blocked {
+        if self.host(id).is_blocked {
             return;
         }
         let process = self.process(id, slot);
@@ -140,9 +140,9 @@ impl World {
             let (stage, pid) = (process.stage, process.pid);
             let (number, client) = (process.sent - process.short, process.client);
             let is_partial = process.partial.is_some();
-            let member = &self.members[Self::at(id)];
+            let host = &self.hosts[Self::at(id)];
             let Some(client) = client else { return };
-            if stage != Stage::Joined || member.is_blocked || member.node.is_none() || is_partial {
+            if stage != Stage::Joined || host.is_blocked || host.node.is_none() || is_partial {
                 return;
             }
             let len = self.message_len();
@@ -181,7 +181,7 @@ impl World {
     /// Lets the first process of each node join a group.
     pub(super) fn join_all(&mut self) {
         for id in 1..=self.options.nodes {
-            self.member(id).processes = vec![Process::default()];
+            self.host(id).processes = vec![Process::default()];
             self.appear(id, 0);
             self.join(id, 0);
         }
@@ -199,7 +199,7 @@ impl World {
     }
 
     fn send_part(&mut self, id: u32, slot: u32) {
-        if self.member(id).is_blocked {
+        if self.host(id).is_blocked {
             return;
         }
         let process = self.process(id, slot);
@@ -234,7 +234,7 @@ impl World {
             Owner::Process(slot) => slot,
             Owner::Replica(_) | Owner::Passerby => return,
         };
-        let process = &mut self.member(id).processes[slot];
+        let process = &mut self.host(id).processes[slot];
         match response {
             cpg::Response::Join(status) | cpg::Response::Leave(status) if *status != Status::OK => {
                 let text = format!("n{id}: {status:?} in {:?}", process.stage);
@@ -267,7 +267,7 @@ impl World {
             }
             Owner::Passerby => return,
         };
-        let process = &mut self.member(id).processes[slot];
+        let process = &mut self.host(id).processes[slot];
         if let Event::Confchg { left, joined, .. } = event {
             let is_it = |it: &cpg::Address| it.nodeid == id && it.pid == process.pid;
             if joined.iter().any(is_it) && process.stage == Stage::Joining {
@@ -283,8 +283,8 @@ impl World {
         let rests = |process: &Process| {
             !matches!(process.stage, Stage::Joining | Stage::Leaving) && process.partial.is_none()
         };
-        let mut members = self.members.iter();
-        members.all(|member| !member.is_blocked && member.processes.iter().all(rests))
+        let mut hosts = self.hosts.iter();
+        hosts.all(|host| !host.is_blocked && host.processes.iter().all(rests))
     }
 
     /// Forwards an event, with the defect applied.
@@ -346,7 +346,7 @@ pub(super) fn group(number: u64) -> Group {
     Group::new(format!("group{number}").as_bytes()).unwrap_or_default()
 }
 
-impl Member {
+impl Host {
     /// Returns the slots of the node's processes.
     pub(super) fn slots(&self) -> std::ops::Range<u32> {
         0..u32::try_from(self.processes.len()).unwrap_or(0)

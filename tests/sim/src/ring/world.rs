@@ -15,8 +15,8 @@ use corosync_os::clock;
 use super::{
     check::{Checker, Counts},
     cluster::{Cluster, place},
+    host::{Host, Owner, SOCKET_MAX, Stage},
     journal::Journal,
-    member::{Member, Owner, SOCKET_MAX, Stage},
     network::{Agenda, Happening, Network, Packet},
     options::{Defect, Options},
     replicas::Replicas,
@@ -43,7 +43,7 @@ pub struct World {
     pub(super) journal: Journal,
     pub(super) agenda: Agenda,
     pub(super) network: Network,
-    pub(super) members: Vec<Member>,
+    pub(super) hosts: Vec<Host>,
     pub(super) check: Checker,
     pub(super) replicas: Option<Replicas>,
     /// Virtual time in nanoseconds since the start.
@@ -61,8 +61,8 @@ impl World {
     pub fn new(options: Options) -> Self {
         let rng = Rng::new(options.seed);
         let cluster = Cluster::new(&options);
-        let members = (1..=options.nodes)
-            .map(|id| Member::new(id, cluster.clone(), options.processes))
+        let hosts = (1..=options.nodes)
+            .map(|id| Host::new(id, cluster.clone(), options.processes))
             .collect();
         Self {
             cluster,
@@ -70,7 +70,7 @@ impl World {
             journal: Journal::default(),
             agenda: Agenda::default(),
             network: Network::new(options.conditions, options.narrow),
-            members,
+            hosts,
             check: Checker::new(&options),
             replicas: None,
             now: 0,
@@ -106,7 +106,7 @@ impl World {
         let (mut events, mut nodes) = (Vec::new(), Vec::new());
         if failure.is_some() {
             events = self.journal.lines();
-            nodes = self.members.iter().map(Member::describe).collect();
+            nodes = self.hosts.iter().map(Host::describe).collect();
             if let Some(replicas) = &self.replicas {
                 nodes.extend(replicas.describe());
             }
@@ -131,8 +131,8 @@ impl World {
         usize::try_from(id).unwrap_or(0).saturating_sub(1)
     }
 
-    pub(super) fn member(&mut self, id: u32) -> &mut Member {
-        &mut self.members[Self::at(id)]
+    pub(super) fn host(&mut self, id: u32) -> &mut Host {
+        &mut self.hosts[Self::at(id)]
     }
 
     pub(super) fn instant(&self) -> Instant {
@@ -159,34 +159,34 @@ impl World {
         }
         let clock = Duration::from_secs(1000) + Duration::from_nanos(self.now);
         let forgets = self.options.defect == Some((Defect::ForgetRing, id));
-        let member = &mut self.members[Self::at(id)];
-        if member.node.is_some() {
+        let host = &mut self.hosts[Self::at(id)];
+        if host.node.is_some() {
             return;
         }
         if forgets {
-            member.stored.ring_seq = 0;
+            host.stored.ring_seq = 0;
         }
-        let config = member.file.config(id);
-        match Node::new(&config, member.stored, seed, clock, now) {
+        let config = host.file.config(id);
+        match Node::new(&config, host.stored, seed, clock, now) {
             Ok(mut node) => {
                 if self.options.corosync.contains(&id) {
                     node.keep_corosync_timers();
                     node.follow(Rules::Corosync);
                 }
-                member.node = Some(node);
-                member.lives += 1;
+                host.node = Some(node);
+                host.lives += 1;
                 // Every other time that a daemon dies, its host is off too.
-                member.is_silent = !member.lives.is_multiple_of(2);
+                host.is_silent = !host.lives.is_multiple_of(2);
             }
             Err(error) => {
                 self.check.fail("nodes start", format!("n{id}: {error}"));
                 return;
             }
         }
-        member.sockets = member.node.as_ref().map(Node::sockets).unwrap_or_default();
-        member.paused = false;
-        member.is_blocked = false;
-        member.wake_at = None;
+        host.sockets = host.node.as_ref().map(Node::sockets).unwrap_or_default();
+        host.paused = false;
+        host.is_blocked = false;
+        host.wake_at = None;
         self.check.started(id);
         self.note(id, format_args!("starts"));
         self.with(id, Node::start);
@@ -197,23 +197,23 @@ impl World {
 
     /// Kills a daemon.
     pub(super) fn crash(&mut self, id: u32) {
-        let member = &mut self.members[Self::at(id)];
-        if member.node.take().is_none() {
+        let host = &mut self.hosts[Self::at(id)];
+        if host.node.take().is_none() {
             return;
         }
-        member.paused = false;
-        member.waiting.clear();
-        member.wake_at = None;
-        member.dies_after = None;
-        member.reload_wanted = false;
-        member.must_stop = false;
-        member.owners.clear();
-        for process in &mut member.processes {
+        host.paused = false;
+        host.waiting.clear();
+        host.wake_at = None;
+        host.dies_after = None;
+        host.reload_wanted = false;
+        host.must_stop = false;
+        host.owners.clear();
+        for process in &mut host.processes {
             process.stage = Stage::Away;
             process.client = None;
             process.partial = None;
         }
-        member.claim = None;
+        host.claim = None;
         self.check.stopped(id);
         self.note_claims();
         self.note(id, format_args!("exits"));
@@ -229,7 +229,7 @@ impl World {
         act: impl FnOnce(&mut Node, Instant) -> T,
     ) -> Option<T> {
         let now = self.instant();
-        let node = self.members[Self::at(id)].node.as_mut()?;
+        let node = self.hosts[Self::at(id)].node.as_mut()?;
         let result = act(node, now);
         self.drain(id);
         Some(result)
@@ -244,7 +244,7 @@ impl World {
             uid: 0,
             gid: 0,
         };
-        self.members[Self::at(id)].owners.insert(client, owner);
+        self.hosts[Self::at(id)].owners.insert(client, owner);
         let connected = self.with(id, |node, now| {
             node.client_connected(now, client, service, who)
         })?;
@@ -260,7 +260,7 @@ impl World {
 
     /// Closes a client connection.
     pub(super) fn hang_up(&mut self, id: u32, client: ClientId) {
-        self.members[Self::at(id)].owners.remove(&client);
+        self.hosts[Self::at(id)].owners.remove(&client);
         self.check.hung_up(id, client);
         self.with(id, |node, now| node.client_gone(now, client));
     }
@@ -305,11 +305,11 @@ impl World {
 
     fn wake(&mut self, id: u32) {
         let now = self.now;
-        let member = self.member(id);
-        if member.wake_at == Some(now) {
-            member.wake_at = None;
+        let host = self.host(id);
+        if host.wake_at == Some(now) {
+            host.wake_at = None;
         }
-        if member.awake().is_some() {
+        if host.awake().is_some() {
             self.with(id, Node::handle_timeout);
         }
     }
@@ -319,20 +319,20 @@ impl World {
             return;
         }
         let (id, _) = place(packet.to.ip());
-        let Some(member) = self.members.get_mut(Self::at(id)) else {
+        let Some(host) = self.hosts.get_mut(Self::at(id)) else {
             return;
         };
-        if !packet.to_all && !member.addresses.contains(&packet.to.ip()) {
+        if !packet.to_all && !host.addresses.contains(&packet.to.ip()) {
             return;
         }
-        if member.rejects {
-            member.has_rejected = member.is_filtered;
+        if host.rejects {
+            host.has_rejected = host.is_filtered;
             self.refuse_soon(&packet);
             return;
         }
-        if member.paused {
-            if member.waiting.len() < SOCKET_MAX {
-                member.waiting.push_back(packet);
+        if host.paused {
+            if host.waiting.len() < SOCKET_MAX {
+                host.waiting.push_back(packet);
             }
             return;
         }
@@ -340,13 +340,13 @@ impl World {
     }
 
     fn hand_in(&mut self, id: u32, packet: &Packet) {
-        let member = &self.members[Self::at(id)];
+        let host = &self.hosts[Self::at(id)];
         let socket = if packet.to_all {
             SocketId::Multicast
         } else {
-            let spec = member.sockets.iter().find(|spec| spec.bind == packet.to);
+            let spec = host.sockets.iter().find(|spec| spec.bind == packet.to);
             match spec {
-                Some(spec) if member.node.is_some() => spec.id,
+                Some(spec) if host.node.is_some() => spec.id,
                 _ => return self.report(packet),
             }
         };
@@ -359,7 +359,7 @@ impl World {
     /// Reports a closed port to the sender of a datagram, unless the host is silent.
     fn report(&mut self, packet: &Packet) {
         let (id, _) = place(packet.to.ip());
-        if !self.members[Self::at(id)].is_silent {
+        if !self.hosts[Self::at(id)].is_silent {
             self.refuse_soon(packet);
         }
     }
@@ -376,14 +376,14 @@ impl World {
             ..packet.clone()
         };
         let (id, _) = place(packet.from.ip());
-        let Some(member) = self.members.get_mut(Self::at(id)) else {
+        let Some(host) = self.hosts.get_mut(Self::at(id)) else {
             return;
         };
-        let socket = member.sockets.iter().find(|spec| spec.bind == packet.from);
+        let socket = host.sockets.iter().find(|spec| spec.bind == packet.from);
         let Some(socket) = socket.map(|spec| spec.id) else {
             return;
         };
-        if self.network.passes(&back) && self.member(id).awake().is_some() {
+        if self.network.passes(&back) && self.host(id).awake().is_some() {
             self.with(id, |node, now| {
                 node.handle_network_error(now, socket, packet.to, SendFailure::Refused);
             });
@@ -393,12 +393,12 @@ impl World {
     /// Continues a paused daemon.
     pub(super) fn go_on(&mut self, id: u32) {
         let timers_first = self.rng.chance(500);
-        let member = self.member(id);
-        if !member.paused {
+        let host = self.host(id);
+        if !host.paused {
             return;
         }
-        member.paused = false;
-        let waiting = std::mem::take(&mut member.waiting);
+        host.paused = false;
+        let waiting = std::mem::take(&mut host.waiting);
         self.note(id, format_args!("continues"));
         self.note_claims();
         if timers_first {

@@ -7,7 +7,7 @@ use corosync_lite::{
 };
 
 use super::Scenario;
-use crate::ring::{member::Owner, workload::group};
+use crate::ring::{host::Owner, workload::group};
 
 /// A member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use corosync_lite::proto::node::{Node, SocketId, Stored};
 
 use super::{
     cluster::{Cluster, address, place},
-    member::{Member, Observed},
+    host::{Host, Observed},
     network::{Filter, Packet},
     options::{NetworkConditions, Options, Votes},
     world::World,
@@ -85,29 +85,29 @@ impl Scenario {
     pub fn boot(&mut self, cluster: &Cluster, id: u32) {
         if id > self.world.options.nodes {
             self.world.options.nodes = id;
-            self.world.members.push(Member::new(id, cluster.clone(), 0));
+            self.world.hosts.push(Host::new(id, cluster.clone(), 0));
         }
-        let member = self.world.member(id);
-        member.file = cluster.clone();
-        member.observed = Some(Observed::default());
+        let host = self.world.host(id);
+        host.file = cluster.clone();
+        host.observed = Some(Observed::default());
         self.world.boot(id);
     }
 
     /// Kills a daemon without a leave message. Its stored state is kept.
     pub fn kill(&mut self, id: u32) {
         self.world.crash(id);
-        self.world.member(id).is_silent = !self.refuses;
+        self.world.host(id).is_silent = !self.refuses;
     }
 
     /// Kills a daemon and deletes its stored state.
     pub fn kill_and_forget(&mut self, id: u32) {
         self.kill(id);
-        self.world.member(id).forget();
+        self.world.host(id).forget();
     }
 
     /// Stops a daemon until [`Self::resume`]; its datagrams wait.
     pub fn pause(&mut self, id: u32) {
-        self.world.member(id).paused = true;
+        self.world.host(id).paused = true;
     }
 
     /// Continues a paused daemon.
@@ -117,12 +117,12 @@ impl Scenario {
 
     /// Sets whether a host reports closed ports although its daemon runs, as a firewall can.
     pub fn set_rejecting(&mut self, id: u32, rejects: bool) {
-        self.world.member(id).rejects = rejects;
+        self.world.host(id).rejects = rejects;
     }
 
     /// Lets a node load this configuration, as the daemon does when the node asks for it.
     pub fn reload(&mut self, cluster: &Cluster, id: u32) {
-        self.world.member(id).file = cluster.clone();
+        self.world.host(id).file = cluster.clone();
         self.observed_mut(id).reloads = 0;
         self.world.reload(id);
     }
@@ -211,29 +211,29 @@ impl Scenario {
     /// Returns a running node.
     #[must_use]
     pub fn node(&self, id: u32) -> &Node {
-        self.member(id).node.as_ref().expect("the daemon runs")
+        self.host(id).node.as_ref().expect("the daemon runs")
     }
 
     /// Returns what a node has stored on its disk.
     #[must_use]
     pub fn stored(&self, id: u32) -> Stored {
-        self.member(id).stored
+        self.host(id).stored
     }
 
     /// Returns the outputs of a node since its start.
     #[must_use]
     pub fn observed(&self, id: u32) -> &Observed {
-        self.member(id).observed.as_ref().expect("it has started")
+        self.host(id).observed.as_ref().expect("it has started")
     }
 
     /// As [`Self::observed`], to remove what the test has dealt with.
     pub fn observed_mut(&mut self, id: u32) -> &mut Observed {
-        let observed = self.world.member(id).observed.as_mut();
+        let observed = self.world.host(id).observed.as_mut();
         observed.expect("it has started")
     }
 
-    fn member(&self, id: u32) -> &Member {
-        &self.world.members[World::at(id)]
+    fn host(&self, id: u32) -> &Host {
+        &self.world.hosts[World::at(id)]
     }
 
     /// Returns the virtual time since the start.
@@ -254,7 +254,7 @@ impl Scenario {
         let (start, end) = (self.now(), self.world.now + WAIT_MAX);
         while !is_so(self) {
             if !self.step(end) {
-                let nodes: Vec<_> = self.world.members.iter().map(Member::describe).collect();
+                let nodes: Vec<_> = self.world.hosts.iter().map(Host::describe).collect();
                 panic!("{what}: never within two minutes\n{}", nodes.join("\n"));
             }
         }

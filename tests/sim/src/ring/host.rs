@@ -1,4 +1,4 @@
-//! A simulated node: the daemon with its disk and sockets, and the processes that use it.
+//! A simulated host: the daemon with its disk and sockets, and the processes that use it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -106,7 +106,7 @@ impl Observed {
 
 /// A host with its daemon, its stored state and its processes.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct Host {
     pub(super) id: u32,
     /// The daemon, if it is running.
     pub(super) node: Option<Node>,
@@ -148,7 +148,7 @@ pub(super) struct Member {
     pub(super) observed: Option<Observed>,
 }
 
-impl Member {
+impl Host {
     pub(super) fn new(id: u32, file: Cluster, processes: u32) -> Self {
         Self {
             id,
