@@ -36,7 +36,7 @@ pub const HA_STATUS: &str = "ha/manager_status";
 pub const HA_COMMANDS: &str = "ha/crm_commands";
 
 /// The receipts of merges.
-pub(crate) const RECEIPTS: &str = "priv/.merged";
+pub const RECEIPTS: &str = "priv/.merged";
 /// The directory of the offline changes that a merge could not apply.
 pub const CONFLICTS: &str = "priv/conflicts";
 /// The directory of the requests to erase something from the history, and of the nodes' answers.

@@ -8,7 +8,7 @@ use std::{
 
 use clap::ValueEnum as _;
 use corosync_os::locks::Unpoisoned as _;
-use pmxcfs::memdb::Tree;
+use pmxcfs::{layout::RECEIPTS, memdb::Tree};
 use tracing::field::Field;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
@@ -50,8 +50,7 @@ fn contents(tree: &Tree) -> BTreeMap<String, String> {
         let path = String::from_utf8_lossy(&path).into_owned();
         if path.starts_with("priv/lock/") {
             contents.insert(path, "/".to_owned());
-        } else if !entry.is_dir() && path != "priv/.merged" && !path.starts_with("priv/conflicts/")
-        {
+        } else if !entry.is_dir() && path != RECEIPTS && !path.starts_with("priv/conflicts/") {
             let text = entry.data().escape_ascii().to_string();
             contents.insert(
                 path,

@@ -1,11 +1,11 @@
-//! Judges the nodes that are writable without a majority of the copies: they must have missed nothing.
+//! The check for nodes that are writable without a majority of the copies: they must have missed no change.
 
-use pmxcfs::memdb::Tree;
+use pmxcfs::{layout::RECEIPTS, memdb::Tree};
 
 use super::{Changes, Oracle, Verdict, each, pasts::Memory};
 
 impl Oracle {
-    /// Until all nodes meet again, a side may work without the changes of another: an administrator has forced quorum,
+    /// Allows split-brain until all nodes meet again, because an administrator has forced quorum,
     /// overruled a wait or restored an image, or some daemon never waits.
     pub(crate) fn divides(&mut self) {
         self.is_divided = true;
@@ -21,11 +21,11 @@ impl Oracle {
         self.is_divided = false;
     }
 
-    /// Those of the changes that a tree has `missed` which build on an offline change with which another node has stopped.
+    /// The subset of the `missed` changes that build on an offline change with which another node has stopped.
     /// If that node is merged first, the file has changed on both sides.
     fn follow_other_copies(&self, missed: Changes, tree: &Tree) -> Changes {
         let offline = self.all(|it| it.node.is_some()) & !self.pasts(self.committed);
-        let has_merged = tree.find(b"priv/.merged").is_some();
+        let has_merged = tree.find(RECEIPTS.as_bytes()).is_some();
         let by_merge = if has_merged { offline } else { missed };
         let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it) & by_merge));
         let follows = |at: &usize| {

@@ -369,13 +369,24 @@ impl Oracle {
     /// Only `fsync` protects a change from power cuts. A majority that has lost it, or never had it, can work without
     /// it. The change is still due as soon as a node that knows it is a member.
     fn loses_unsynced(&mut self) {
+        let unsynced = self.committed & !self.pasts(self.durable);
+        let lost = self.select_by_holders(unsynced, |_, lacking| self.shape.is_majority(lacking));
+        self.committed &= !lost;
+    }
+
+    /// The `changes` for which `test` holds. It gets the nodes that have a change, and those that lack it.
+    fn select_by_holders(
+        &self,
+        changes: Changes,
+        test: impl Fn(Vec<usize>, Vec<usize>) -> bool,
+    ) -> Changes {
         let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it)));
-        for at in each(self.committed & !self.pasts(self.durable)) {
-            let lacking = (0..had.len()).filter(|it| had[*it] >> at & 1 == 0);
-            if self.shape.is_majority(lacking) {
-                self.committed &= !(1 << at);
-            }
-        }
+        let is_selected = |at: &usize| {
+            let (holders, lacking) = (0..had.len()).partition(|node| had[*node] >> at & 1 == 1);
+            test(holders, lacking)
+        };
+        let selected = each(changes).filter(is_selected);
+        selected.fold(0, |set, at| set | 1 << at)
     }
 
     /// A paused member has got the changes of the `writer` in its queue.

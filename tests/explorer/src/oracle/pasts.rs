@@ -1,17 +1,17 @@
-//! Judges trees that lack a past: those of nodes that have lost their databases or gone back to old images, those that C
-//! daemons have left, and those next to a C daemon.
+//! The checks for trees with an incomplete lineage: those of nodes that have lost their databases or were restored from old
+//! images, those that C daemons have left, and those in a cluster with a C daemon.
 
 use pmxcfs::memdb::Tree;
 
 use super::{Changes, Floor, Nodes, Oracle, Verdict, each, set_of, violation};
 use crate::objects::{Object, owner};
 
-/// What a node still has of its past.
+/// How much of its history a node still has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Memory {
     #[default]
     Whole,
-    /// It has gone back to an image. No daemon can tell, so it passes for a witness.
+    /// It has gone back to an image. No daemon can detect that, so it still counts as a witness.
     Old,
     /// It has lost its database, and is no witness.
     Lost,
@@ -77,34 +77,30 @@ impl Oracle {
         self.goes_back(node, image);
     }
 
-    /// A committed change stays so while a majority cannot be formed without a node that has it. One such node is
-    /// enough if the others know that they are no witnesses.
+    /// Reverts a node to an image of its disk. A change stays committed while a majority has it. One node is enough if
+    /// the others can tell that this one has lost its database.
     fn goes_back(&mut self, node: usize, image: Image) {
         let absent = self.all(|it| it.node.is_none() && it.value.is_none());
         self.known[node] = image.known | absent;
         (self.floors[node], self.memories[node]) = (image.floor, image.memory);
         let is_noticed = image.memory == Memory::Lost && !self.has_c_daemon();
-        let had = Vec::from_iter(self.known.iter().map(|it| self.pasts(*it)));
-        for at in each(self.committed) {
-            let holders = Vec::from_iter((0..had.len()).filter(|it| had[*it] >> at & 1 == 1));
-            if holders.is_empty() || !(is_noticed || self.shape.is_majority(holders)) {
-                self.committed &= !(1 << at);
-                self.forgotten |= 1 << at;
-            }
-        }
+        let lost = self.select_by_holders(self.committed, |holders, _| {
+            holders.is_empty() || !(is_noticed || self.shape.is_majority(holders))
+        });
+        self.committed &= !lost;
+        self.forgotten |= lost;
         self.forgets_guests(node);
         self.forgets_locks(node);
     }
 
-    /// Whether these nodes are a majority that has all of its past.
+    /// Whether these nodes are a majority of nodes with their complete history.
     pub(crate) fn is_majority(&self, nodes: &[usize]) -> bool {
         let is_witness = |node: &usize| self.memories[*node] == Memory::Whole;
         self.shape
             .is_majority(nodes.iter().copied().filter(is_witness))
     }
 
-    /// Whether these nodes have the right to take themselves for a serving majority: that needs more than half of the nodes
-    /// too.
+    /// Whether these nodes may consider themselves a serving majority, which also needs more than half of the nodes.
     pub(super) fn passes_for_majority(&self, nodes: Nodes) -> bool {
         let counts = |node: &usize| {
             self.memories[*node] != Memory::Lost
