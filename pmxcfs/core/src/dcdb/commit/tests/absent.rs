@@ -129,7 +129,7 @@ fn daemon_that_joins_a_paused_one_stays_in_the_group() {
     c.pause(2).restart(1, |_, _| {}).handle_join(now, true);
     let node = c.form(&both, &both).node(1);
     node.members.clone_from(&members);
-    node.receive(now, Missed::Members(members, vec![member(1)]));
+    node.receive(now, Input::Members(members, vec![member(1)]));
     let events = c.wait(30);
     assert!(!events.contains("leaves"), "{events}");
 }

@@ -254,7 +254,7 @@ fn only_member_retries_its_failed_disk_after_it_has_rolled_a_change_back() {
     let mut c = Cluster::new(1);
     let (now, node) = (c.now, c.mkdir(1, "a").node(1));
     let sent = node.step_unheard(now).into_iter();
-    let sent = sent.map(|message| Missed::Message(member(1), message));
+    let sent = sent.map(|message| Input::Message(member(1), message));
     node.disk = FULL;
     node.core.disk.edit(Vec::new());
     c.expect(0, "0: n1 ro, n1 Error");

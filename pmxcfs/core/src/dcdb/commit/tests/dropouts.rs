@@ -63,7 +63,7 @@ fn split_while_writing(c: &mut Cluster, is_one_whole: bool) {
             .filter(|to| *to == id || (*to < id && is_one_whole))
         {
             for message in &sent {
-                let message = Missed::Message(member(id), message.clone());
+                let message = Input::Message(member(id), message.clone());
                 c.node(to).receive(now, message);
             }
         }

@@ -7,6 +7,7 @@ mod cluster_id;
 mod direct;
 mod disks;
 mod dropouts;
+mod examples;
 mod ha;
 mod idle;
 mod large_groups;
@@ -29,12 +30,14 @@ mod sick;
 mod skipped_rings;
 mod slow;
 mod too_old;
+mod transcript;
 mod unproven;
 mod unshown;
 mod up_to_date;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use self::transcript::Transcript;
 use super::*;
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},
@@ -47,8 +50,8 @@ use crate::{
     },
 };
 
-/// What the messaging daemon has for a process.
-enum Missed {
+/// An input from the network.
+enum Input {
     Members(Vec<MemberId>, Vec<MemberId>),
     Message(MemberId, Bytes),
     Datagram(Bytes),
@@ -67,7 +70,7 @@ struct Node {
     syncs_left: u32,
     has_slow_readers: bool,
     /// The messages and membership changes that wait while the process is paused.
-    paused: Option<Vec<Missed>>,
+    paused: Option<Vec<Input>>,
     loses_hellos: bool,
     /// Whether the other members get its claims as those of release 0.1.6.
     is_too_old: bool,
@@ -124,12 +127,12 @@ impl Node {
         }
     }
 
-    fn receive(&mut self, now: Now, event: Missed) {
+    fn receive(&mut self, now: Now, event: Input) {
         match (&mut self.paused, event) {
             (Some(missed), event) => missed.push(event),
-            (None, Missed::Members(all, new)) => self.core.handle_membership(now, &all, &new),
-            (None, Missed::Datagram(datagram)) => self.core.handle_datagram(&datagram),
-            (None, Missed::Message(from, message)) => self.core.handle_message(now, from, &message),
+            (None, Input::Members(all, new)) => self.core.handle_membership(now, &all, &new),
+            (None, Input::Datagram(datagram)) => self.core.handle_datagram(&datagram),
+            (None, Input::Message(from, message)) => self.core.handle_message(now, from, &message),
         }
     }
 
@@ -185,7 +188,7 @@ impl Node {
     }
 }
 
-/// Nodes on a network without delay.
+/// Nodes on a network that has no delay, unless a test sets one.
 struct Cluster {
     nodes: Vec<Node>,
     now: Now,
@@ -205,6 +208,10 @@ struct Cluster {
     /// How long a datagram takes, and those that are under way.
     latency: Duration,
     under_way: VecDeque<(Instant, Datagram)>,
+    /// The speed of the ring, if it is limited, and the messages in it with their times of arrival.
+    bytes_per_ms: Option<u64>,
+    in_ring: VecDeque<(Instant, MemberId, Bytes)>,
+    transcript: Option<Transcript>,
 }
 
 /// The rows that edits leave in an empty ledger.
@@ -257,6 +264,9 @@ impl Cluster {
             datagrams: 0,
             latency: Duration::ZERO,
             under_way: VecDeque::new(),
+            bytes_per_ms: None,
+            in_ring: VecDeque::new(),
+            transcript: None,
         };
         let all: Vec<u32> = (1..=count).collect();
         cluster.form(&all, &all).wait(1);
@@ -357,7 +367,7 @@ impl Cluster {
             if members != node.members {
                 let mut new = members.clone();
                 new.retain(|it| !node.members.contains(it));
-                node.receive(now, Missed::Members(members.clone(), new));
+                node.receive(now, Input::Members(members.clone(), new));
                 node.members = members;
             }
             if node.paused.is_some() {
@@ -375,6 +385,11 @@ impl Cluster {
                 self.sending.clone()
             });
             assert_eq!(node.core.validate(), Ok(()));
+            if let Some(transcript) = &mut self.transcript {
+                let outputs = Vec::from_iter(std::iter::from_fn(|| node.core.poll()));
+                transcript.turn(node, &sent, &outputs);
+                node.held.extend(outputs);
+            }
             has_moved |= node.serve(now, events);
             sent.extend(node.farewell.take().map(|last| (member(node.id), last)));
             if node.core.wants_join(now) {
@@ -386,8 +401,22 @@ impl Cluster {
         self.states += sent.iter().filter(|it| it.1.starts_with(&[2, 0])).count();
         let lengths = sent.iter().map(|(_, message)| message.len());
         self.longest = lengths.fold(self.longest, usize::max);
-        let is_dropping = self.is_dropping;
-        for (from, message) in sent.iter().filter(|_| !is_dropping) {
+        has_moved |= !sent.is_empty();
+        has_moved |= self.pass_messages(sent);
+        self.pass_datagrams() || has_moved
+    }
+
+    /// Puts these messages into the ring, and delivers those that have arrived. False if none has.
+    fn pass_messages(&mut self, sent: Vec<(MemberId, Bytes)>) -> bool {
+        let now = self.now;
+        for (from, message) in sent.into_iter().filter(|_| !self.is_dropping) {
+            let ms = self.bytes_per_ms.map_or(0, |it| message.len() as u64 / it);
+            let start = self.in_ring.back().map_or(now.at, |(at, ..)| *at);
+            let arrival = start + Duration::from_millis(ms);
+            self.in_ring.push_back((arrival, from, message));
+        }
+        let due = self.in_ring.partition_point(|(at, ..)| *at <= now.at);
+        for (_, from, message) in &Vec::from_iter(self.in_ring.drain(..due)) {
             let is_too_old = self.node(from.node).is_too_old;
             let old = is_too_old
                 .then(|| too_old::without_level(message))
@@ -397,10 +426,10 @@ impl Cluster {
                     .as_ref()
                     .filter(|_| !node.accepts_too_old)
                     .unwrap_or(message);
-                node.receive(now, Missed::Message(*from, message.clone()));
+                node.receive(now, Input::Message(*from, message.clone()));
             }
         }
-        self.pass_datagrams() || has_moved || !sent.is_empty()
+        due > 0
     }
 
     /// The address of a node is its ID.
@@ -409,6 +438,9 @@ impl Cluster {
         let sent = cores.flat_map(|core| std::iter::from_fn(|| core.poll_datagram()));
         let (sent, now): (Vec<Datagram>, _) = (sent.collect(), self.now);
         self.datagrams += sent.len();
+        if let Some(transcript) = &mut self.transcript {
+            transcript.end_round(now.at, &sent, self.blocked);
+        }
         let arrival = now.at + self.latency;
         let sent = sent.into_iter().map(|datagram| (arrival, datagram));
         self.under_way.extend(sent);
@@ -418,7 +450,7 @@ impl Cluster {
                 continue;
             };
             if self.blocked != Some(address.into()) {
-                let event = Missed::Datagram(datagram.bytes.clone());
+                let event = Input::Datagram(datagram.bytes.clone());
                 self.node(address.into()).receive(now, event);
             }
         }
@@ -450,6 +482,7 @@ impl Cluster {
                 .filter(|it| it.paused.is_none())
                 .map(|it| it.core.deadline(self.now));
             let deadlines = deadlines.chain(self.under_way.front().map(|(at, _)| *at));
+            let deadlines = deadlines.chain(self.in_ring.front().map(|(at, ..)| *at));
             self.now.at = deadlines.fold(end, Instant::min);
         }
     }

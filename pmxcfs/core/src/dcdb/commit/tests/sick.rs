@@ -121,10 +121,10 @@ fn change_that_was_under_way_outlasts_a_moment_alone() {
     c.mkdir(1, "a").wait(4);
     let (now, node) = (c.now, c.mkdir(1, "b").node(1));
     let sent = node.step_unheard(now).into_iter();
-    let sent = sent.map(|message| Missed::Message(member(1), message));
+    let sent = sent.map(|message| Input::Message(member(1), message));
     // The ring puts the change after the death of the second node, and then the third one dies.
     (node.reaches, node.members) = (vec![1, 3], vec![member(1), member(3)]);
-    node.receive(now, Missed::Members(node.members.clone(), Vec::new()));
+    node.receive(now, Input::Members(node.members.clone(), Vec::new()));
     sent.into_iter().for_each(|it| node.receive(now, it));
     for id in [2, 3] {
         c.pause(id).node(id).reaches.clear();
@@ -144,11 +144,11 @@ fn change_that_was_under_way_outlasts_a_member_that_dies_before_its_hello() {
     let (now, mut sent) = (c.now, Vec::new());
     let node = c.mkdir(1, "a").node(1);
     node.core.advance(now, &mut |message| {
-        sent.push(Missed::Message(member(1), message.clone()));
+        sent.push(Input::Message(member(1), message.clone()));
         Ok(())
     });
     let next = MemberId { node: 2, pid: 2 };
-    node.receive(now, Missed::Members(vec![member(1), next], vec![next]));
+    node.receive(now, Input::Members(vec![member(1), next], vec![next]));
     sent.into_iter().for_each(|it| node.receive(now, it));
     c.node(2).reaches.clear();
     c.form(&[1], &[1, 2]).run(Duration::from_millis(300));
@@ -241,7 +241,7 @@ fn member_that_was_paused_excludes_nobody_before_it_has_caught_up() {
         let now = c.now;
         for message in c.node(1).step_unheard(now) {
             for id in all {
-                let event = Missed::Message(member(1), message.clone());
+                let event = Input::Message(member(1), message.clone());
                 c.node(id).receive(now, event);
             }
         }

@@ -192,7 +192,7 @@ fn slow_member_leads_if_it_has_all_that_a_restarted_one_has_answered() {
     c.mkdir(2, "b");
     let now = c.now;
     let sent = c.node(2).step_unheard(now).into_iter();
-    let sent = sent.map(|message| Missed::Message(member(2), message));
+    let sent = sent.map(|message| Input::Message(member(2), message));
     c.node(1).paused.get_or_insert_default().extend(sent);
     c.restart(2, |_, _| {});
     c.form(&[1], &[1, 2]).wait(0);
@@ -294,7 +294,7 @@ fn call_waits_for_a_slow_synchronization_while_its_last_member_is_heard() {
     let mut events = c.wait(40);
     // Node 3 gets through the start of its backlog, and answers a roll call.
     let mut backlog = c.node(3).paused.take().unwrap();
-    let is_change = |it: &Missed| matches!(it, Missed::Members(..));
+    let is_change = |it: &Input| matches!(it, Input::Members(..));
     let rest = backlog.split_off(backlog.iter().position(is_change).unwrap());
     let now = c.now;
     for event in backlog {
@@ -303,7 +303,7 @@ fn call_waits_for_a_slow_synchronization_while_its_last_member_is_heard() {
     let sent = c.node(3).step_unheard(now);
     c.node(3).paused = Some(rest);
     for (message, id) in sent.iter().flat_map(|it| [(it, 2), (it, 3)]) {
-        let event = Missed::Message(member(3), message.clone());
+        let event = Input::Message(member(3), message.clone());
         c.node(id).receive(now, event);
     }
     events += &c.wait(40);
@@ -339,7 +339,7 @@ fn send_and_pause(c: &mut Cluster, ask: impl FnOnce(&mut Cluster) -> &mut Cluste
         .flat_map(|message| [1, 2, 3, 4, 5].map(|id| (message, id)))
     {
         if c.node(id).members.contains(&member(3)) {
-            let event = Missed::Message(member(3), message.clone());
+            let event = Input::Message(member(3), message.clone());
             c.node(id).receive(now, event);
         }
     }
@@ -355,7 +355,7 @@ fn change_that_one_member_has_applied_is_not_sent_again_after_an_exclusion() {
         if id == 3 {
             c.pause(3);
         }
-        let event = Missed::Members(members.clone(), vec![member(5)]);
+        let event = Input::Members(members.clone(), vec![member(5)]);
         c.node(id).receive(now, event);
     }
     mkdir_and_pause(&mut c, "lock");

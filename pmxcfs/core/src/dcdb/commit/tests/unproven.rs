@@ -55,7 +55,7 @@ fn unproven_change_that_another_member_has_answered_is_listed() {
         for id in side {
             let node = c.node(*id);
             for message in &sent {
-                node.receive(now, Missed::Message(member(side[0]), message.clone()));
+                node.receive(now, Input::Message(member(side[0]), message.clone()));
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::{
 
 impl Cluster {
     /// The daemons of `ids` meet without the other hosts, and a QDevice gives them its vote, or does not.
-    fn voted(&mut self, ids: &[u32], has_vote: bool) -> &mut Self {
+    pub(super) fn voted(&mut self, ids: &[u32], has_vote: bool) -> &mut Self {
         let quorum = QuorumState {
             is_quorate: has_vote,
             is_forced: false,
@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Starts a daemon with these rows next to its tree.
-    fn start_with(&mut self, id: u32, rows: &[LedgerRow]) -> &mut Self {
+    pub(super) fn start_with(&mut self, id: u32, rows: &[LedgerRow]) -> &mut Self {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let tree = self.node(id).core.tree().clone();
         *self.node(id) = Node::new(now, id, count, tree, rows);
