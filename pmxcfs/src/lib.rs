@@ -13,6 +13,7 @@ pub mod confwatch;
 pub mod daemon;
 pub mod fs;
 pub mod fuse;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod group;
 mod guests;

@@ -17,6 +17,7 @@ pub mod cli;
 pub mod cluster;
 mod doctor;
 pub mod error;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod host;
 pub mod serve;

@@ -25,6 +25,7 @@ pub mod cluster_id;
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod group;
 pub mod guest_identity;

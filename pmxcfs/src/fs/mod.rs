@@ -61,6 +61,7 @@ mod pending_writes;
 mod redirection;
 mod save;
 mod temporary;
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod unpublished;
 mod virt;

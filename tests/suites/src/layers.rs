@@ -156,16 +156,33 @@ fn corosync_lite_modules_form_no_circle() {
     assert!(check("corosync-lite/os", &[]) > 2);
 }
 
-/// The packages that are compiled into one of the workspace, including itself.
-fn linked(package: &str) -> BTreeSet<String> {
+/// The packages that are compiled into one of the workspace, including itself, each with its features.
+fn linked(package: &str) -> BTreeMap<String, String> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(env!("CARGO_MANIFEST_DIR"));
     tree.args(["tree", "--frozen", "--edges", "normal", "--prefix", "none"]);
-    let output = tree.args(["--package", package]).output().unwrap();
+    tree.args(["--format", "{p} {f}", "--package", package]);
+    let output = tree.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
-    let names = text.lines().filter_map(|line| line.split(' ').next());
-    names.map(str::to_owned).collect()
+    let lines = text.lines().map(|line| line.trim_end_matches(" (*)"));
+    let entry = |line: &str| {
+        let (name, features) = (line.split_once(' ')?.0, line.rsplit_once(' ')?.1);
+        Some((name.to_owned(), features.to_owned()))
+    };
+    lines.filter_map(entry).collect()
+}
+
+#[test]
+fn programs_contain_no_test_support() {
+    let with_support = |package| {
+        let mut linked = linked(package);
+        linked.retain(|_, features| features.split(',').any(|it| it == "testing"));
+        Vec::from_iter(linked.into_keys())
+    };
+    assert!(with_support("fuzz").contains(&"pmxcfs-core".to_owned()));
+    // It links all three programs, and the packages are built together with it.
+    assert_eq!(with_support("pages"), Vec::<String>::new());
 }
 
 #[test]
@@ -181,9 +198,9 @@ fn crates_link_only_what_is_below_them() {
         ("pmxcfs-core", &storage),
     ] {
         let linked = linked(package);
-        assert!(linked.contains("pmxcfs-core"), "{package}: {linked:?}");
+        assert!(linked.contains_key("pmxcfs-core"), "{package}: {linked:?}");
         for name in daemon.iter().chain(others) {
-            assert!(!linked.contains(*name), "{package} links {name}");
+            assert!(!linked.contains_key(*name), "{package} links {name}");
         }
     }
 }

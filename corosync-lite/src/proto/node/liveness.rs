@@ -35,7 +35,9 @@ use std::time::{Duration, Instant};
 use super::log::Level;
 use super::{Node, settings};
 use crate::proto::knet::Contact;
-use crate::proto::srp::{Phase, Rules, Timeouts};
+#[cfg(feature = "testing")]
+use crate::proto::srp::Rules;
+use crate::proto::srp::{Phase, Timeouts};
 use crate::wire::NodeId;
 
 /// How much longer the majority waits than a member needs to step down. The two sides send their first
@@ -139,6 +141,7 @@ impl Node {
     }
 
     /// Makes a node that is not started yet follow the membership rules of another daemon, in a simulation.
+    #[cfg(feature = "testing")]
     pub fn follow(&mut self, rules: Rules) {
         self.srp.follow(rules);
     }

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::Srp;
 use super::timer::Timer;
-use super::{Rules, Srp};
 use crate::wire::srp::NodeId;
 
 /// An attempt is in vain after this many consensus timeouts. Faults that hit an attempt make it take two or
@@ -61,7 +61,7 @@ impl Srp {
         let consensus = self.config.consensus;
         let tried_for = self.membership.gathering_for(now);
         let is_due = tried_for >= ATTEMPT_MIN.max(consensus * ATTEMPT_TIMEOUTS);
-        if !is_due || self.rules != Rules::Own || self.is_backing_off() {
+        if !is_due || self.follows_corosync() || self.is_backing_off() {
             return;
         }
         let mut others = self.membership.proc.clone();

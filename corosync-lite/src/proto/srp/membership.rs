@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::timer::Timer;
-use super::{Destination, Discard, GatherReason, Rules, Srp, State, Timeouts};
+use super::{Destination, Discard, GatherReason, Srp, State, Timeouts};
 use crate::wire::srp::{
     CommitEntry, CommitToken, Header, Mcast, MembJoin, MergeDetect, NODES_MAX, NodeId, RingId,
     SeqNo,
@@ -180,7 +180,8 @@ impl Srp {
         if join.ring_seq >= RING_SEQ_LIMIT {
             return Err(Discard::Implausible);
         }
-        if self.rules == Rules::Corosync {
+        #[cfg(feature = "testing")]
+        if self.follows_corosync() {
             return self.handle_join_as_corosync(now, join, &proc, &failed);
         }
         if self.is_backing_off() {
@@ -468,7 +469,7 @@ impl Srp {
             State::Gather => gather,
             _ => return Err(Discard::Foreign),
         };
-        let is_stale = if self.rules == Rules::Corosync {
+        let is_stale = if self.follows_corosync() {
             false
         } else if self.installed_members.contains(&from) {
             ring.seq <= self.installed.seq
@@ -505,7 +506,7 @@ impl Srp {
 
     /// A node has become reachable. A token that was sent to it before has been lost.
     pub(crate) fn handle_reachable(&mut self, now: Instant, node: NodeId) {
-        if self.rules == Rules::Corosync {
+        if self.follows_corosync() {
             return;
         }
         let is_passed_on = self.has_token_path() && !self.timers.is_running(Timer::Hold);

@@ -34,6 +34,7 @@ mod ordering;
 mod outsiders;
 mod random;
 mod recovery;
+#[cfg(feature = "testing")]
 mod rules;
 mod stats;
 mod timeouts;
@@ -50,6 +51,7 @@ pub(crate) use self::config::DATAGRAM_LEN_MAX;
 pub use self::config::{Config, Delivery};
 pub(crate) use self::congestion::Path;
 pub(crate) use self::membership::RING_SEQ_LIMIT;
+#[cfg(feature = "testing")]
 pub use self::rules::Rules;
 pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
@@ -224,6 +226,7 @@ pub struct Srp {
     membership: Membership,
     outsiders: Outsiders,
     back_off: BackOff,
+    #[cfg(feature = "testing")]
     rules: Rules,
     /// What this node announces about its timers, and what the members have announced.
     own_timeouts: Option<Timeouts>,
@@ -267,6 +270,7 @@ impl Srp {
             membership: Membership::default(),
             outsiders: Outsiders::default(),
             back_off: BackOff::default(),
+            #[cfg(feature = "testing")]
             rules: Rules::Own,
             own_timeouts: None,
             timeouts: BTreeMap::new(),
@@ -620,6 +624,14 @@ impl Srp {
             self.membership.joins_ignored_until = now.checked_add(self.config.join);
         }
         self.timers.start(Timer::Pause, now, self.config.token / 5);
+    }
+
+    /// Whether this node imitates Corosync, which only a simulated one does.
+    fn follows_corosync(&self) -> bool {
+        cfg_select! {
+            feature = "testing" => self.rules == Rules::Corosync,
+            _ => false,
+        }
     }
 }
 

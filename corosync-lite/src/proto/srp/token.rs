@@ -23,7 +23,7 @@ use super::hold::{Arrived, Hold};
 use super::ordering::{SortQueue, Stored, WINDOW};
 use super::timeouts::Timeouts;
 use super::timer::Timer;
-use super::{Delivery, Destination, Discard, Event, GatherReason, Lane, Rules, Srp, State};
+use super::{Delivery, Destination, Discard, Event, GatherReason, Lane, Srp, State};
 use crate::wire::srp::{
     ENCAPSULATED_NOT, ENCAPSULATED_OLD, Header, MCAST_HEADER_LEN, Mcast, NodeId, OrfToken, SeqNo,
 };
@@ -510,7 +510,7 @@ impl Srp {
         match self.state {
             State::Operational if !is_busy => usual,
             State::Operational => usual.min(self.congestion.resend_timeout()),
-            _ if self.rules == Rules::Corosync => usual,
+            _ if self.follows_corosync() => usual,
             _ => usual.min(FORMING_RETRANSMIT),
         }
     }

@@ -36,6 +36,7 @@ mod excerpt;
 mod exchange;
 mod extent;
 pub mod forget;
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod index;
 mod input;

@@ -220,6 +220,7 @@ impl Committer {
     }
 
     /// Makes messages of a few bytes count as long, for the simulator.
+    #[cfg(feature = "testing")]
     pub fn use_tiny_pieces(&mut self) {
         self.pieces.make_tiny();
     }
@@ -329,6 +330,7 @@ impl Committer {
 
     /// Whether the tree has changes that no majority has stored yet. For the simulator.
     #[must_use]
+    #[cfg(feature = "testing")]
     pub fn has_offline_changes(&self) -> bool {
         self.member.standing().lineage().offline.is_some()
     }

@@ -225,6 +225,7 @@ impl Pieces {
         Some(self.next(lane, tail)?.encode(Participant::PROTOCOL))
     }
 
+    #[cfg(feature = "testing")]
     pub(super) fn make_tiny(&mut self) {
         self.halvings = 9;
     }
