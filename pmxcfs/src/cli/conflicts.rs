@@ -149,19 +149,15 @@ pub(super) fn print_list(conflicts: &[Conflict], is_json: bool, out: &mut dyn Wr
         .into_iter()
         .chain(conflicts.iter().map(Conflict::row))
         .collect();
-    // One very long name must not widen all lines.
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count().min(60))
-            .max()
-    };
-    let [a, b, c, d, e] = std::array::from_fn(|column| width(column).unwrap_or(0));
-    for [id, time, node, change, path, reason] in &rows {
-        writeln!(
-            out,
-            "{id:a$}  {time:b$}  {node:c$}  {change:d$}  {path:e$}  {reason}"
-        )?;
-    }
+    // One very long path must not widen all lines. A table would wrap it, so it shares a cell with the reason.
+    let widths = rows.iter().map(|[.., path, _]| path.chars().count());
+    let width = widths.max().unwrap_or(0).min(60);
+    let rows = rows
+        .into_iter()
+        .map(|[id, time, node, change, path, reason]| {
+            [id, time, node, change, format!("{path:width$}  {reason}")]
+        });
+    write!(out, "{}", text::table(rows, &[]))?;
     let advice = "'pmxcfs conflicts show ID' compares; 'pmxcfs conflicts take cluster ID', 'take offline \
                   ID' or 'merge ID' resolves\n";
     Ok(text::write(&mut io::stderr(), advice)?)

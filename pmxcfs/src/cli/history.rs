@@ -4,6 +4,7 @@ use std::{ffi::OsString, io::Write};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use corosync_os::text;
 use pmxcfs_admin::history::{self, FileHistory, Forget, Moment, Rewind, Selection, Table};
 use pmxcfs_client::mount::confirm;
 
@@ -128,16 +129,8 @@ pub(super) fn list(selection: Selection<'_>, is_json: bool, out: &mut dyn Write)
 /// Prints the rows below their heading.
 fn print_table(Table { rows, hole }: &Table, out: &mut dyn Write) -> Result<()> {
     let head = ["version", "time", "node", "user", "command", "size", ""].map(str::to_owned);
-    let rows = || std::iter::once(&head).chain(rows);
-    let width = |column: usize| rows().map(|row| row[column].chars().count()).max();
-    let [a, b, c, d, e, f] = std::array::from_fn(|column| width(column).unwrap_or(0));
-    let mut out = std::io::BufWriter::new(out);
-    for [version, time, node, user, command, size, note] in rows() {
-        let line = format!(
-            "{version:>a$}  {time:b$}  {node:c$}  {user:d$}  {command:e$}  {size:>f$}  {note}"
-        );
-        writeln!(out, "{}", line.trim_end())?;
-    }
+    let rows = std::iter::once(&head).chain(rows);
+    write!(out, "{}", text::table(rows, &[0, 5]))?;
     out.flush()?;
     if let Some((since, until)) = hole {
         eprintln!("this list may lack changes between versions {since} and {until}");

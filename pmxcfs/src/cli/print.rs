@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use anyhow::{Context as _, Result};
-use corosync_os::cli::colour;
+use corosync_os::{cli::colour, text::table};
 use pmxcfs_admin::{inspect::Verdict, jobs::ListedLock, utc};
 use pmxcfs_client::access::Rules;
 use serde_json::{Value, json};
@@ -72,13 +72,9 @@ pub(super) fn rules(rules: &Rules, is_json: bool, out: &mut dyn Write) -> Result
     } else if rows.is_empty() {
         writeln!(out, "no rules; 'pmxcfs access set' adds one")?;
     } else {
-        let rows = [vec![("directory", "group", "mode".to_owned())], rows].concat();
-        let first = rows.iter().map(|row| row.0.chars().count()).max();
-        let second = rows.iter().map(|row| row.1.chars().count()).max();
-        let (first, second) = (first.unwrap_or(0), second.unwrap_or(0));
-        for (dir, group, mode) in rows {
-            writeln!(out, "{dir:first$}  {group:second$}  {mode}")?;
-        }
+        let rows = rows.iter().map(|(dir, group, mode)| [*dir, group, mode]);
+        let rows = std::iter::once(["directory", "group", "mode"]).chain(rows);
+        write!(out, "{}", table(rows, &[]))?;
     }
     Ok(())
 }
@@ -99,11 +95,5 @@ pub(super) fn locks(rows: Vec<ListedLock>, is_json: bool, out: &mut dyn Write) -
         let waiting = row.waiting.join(", ");
         [row.name, node, time, waiting]
     }));
-    let width = |at: usize| lines.iter().map(|it| it[at].chars().count()).max();
-    let [first, second, third] = [0, 1, 2].map(|at| width(at).unwrap_or(0));
-    for [name, node, time, waiting] in &lines {
-        let line = format!("{name:first$}  {node:second$}  {time:third$}  {waiting}");
-        writeln!(out, "{}", line.trim_end())?;
-    }
-    Ok(())
+    Ok(write!(out, "{}", table(lines, &[]))?)
 }

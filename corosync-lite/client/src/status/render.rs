@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
+use corosync_os::text::table;
+
 use super::{BACKING_OFF, Link, Node, Status, Votes};
 
 /// Counters that indicate problems, with an explanation.
@@ -172,24 +174,7 @@ impl Status {
             row.extend(links.iter().map(of_link));
             rows.push(row);
         }
-        let width = |column| {
-            rows.iter()
-                .filter_map(|row| row.get(column))
-                .map(String::len)
-                .max()
-        };
-        let columns = rows.first().map_or(0, Vec::len);
-        let widths: Vec<_> = (0..columns)
-            .map(|column| width(column).unwrap_or(0))
-            .collect();
-        for row in &rows {
-            let mut line = String::new();
-            for (cell, width) in row.iter().zip(&widths) {
-                write!(line, "{cell:<width$}  ")?;
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
+        f.write_str(&table(rows, &[]))
     }
 }
 

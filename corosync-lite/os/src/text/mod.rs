@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `command` | shell commands that are safe to paste |
 //! | `log` | the message of a log event |
+//! | `table` | aligned columns |
 //!
 //! Invariant: whatever a name or message contains, it cannot control the terminal, start a line
 //! that looks like the program's own, or change the reading order of other text.
@@ -12,6 +13,8 @@
 mod command;
 #[cfg(feature = "output")]
 mod log;
+#[cfg(feature = "output")]
+mod table;
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -21,6 +24,8 @@ use std::io::{self, Write};
 pub use command::ShellCommand;
 #[cfg(feature = "output")]
 pub use log::log_fields;
+#[cfg(feature = "output")]
+pub use table::table;
 
 /// Writes one or more lines of text for people, and flushes.
 ///

@@ -12,12 +12,9 @@ use corosync_os::text::{self, ShellCommand, counted};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    deploy::{
-        run_as_command,
-        wanted::{Origin, Wanted},
-    },
-    table,
+use super::deploy::{
+    run_as_command,
+    wanted::{Origin, Wanted},
 };
 use crate::{
     cluster::{Cluster, Mounted},
@@ -154,7 +151,7 @@ fn list_text(list: &[Listed]) -> String {
             notes.join(", "),
         ]);
     }
-    table(&rows)
+    text::table(rows, &[])
 }
 
 pub(crate) struct Deploys<'a> {

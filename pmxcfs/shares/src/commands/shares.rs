@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corosync_os::text;
 use pmxcfs_client::{clock, messages::waiting};
 
-use super::{installation::withdraw_inherited, table};
+use super::installation::withdraw_inherited;
 use crate::{
     cluster::{Cluster, Mounted, take_lock},
     host::{Host, share::LocalShare},
@@ -73,7 +73,7 @@ fn print(views: &[ServiceView], is_json: bool, out: &mut dyn Write) -> Result<()
     for view in views {
         rows.extend(view.nodes.iter().map(|node| row(&view.service, node)));
     }
-    write!(out, "{}", table(&rows))?;
+    write!(out, "{}", text::table(rows, &[]))?;
     for line in views.iter().flat_map(deploy_lines) {
         writeln!(out, "{}", text::one_line(&line))?;
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use corosync_os::cli::colour;
+use corosync_os::{cli::colour, text};
 use serde::Serialize;
 
 use super::conf;
@@ -91,27 +91,20 @@ fn rows(conf: &ClusterConf, own: &str, ends: Vec<End<'_>>) -> Vec<Row> {
 }
 
 fn table(rows: &[Row]) -> String {
-    let width =
-        |head: &str, of: fn(&Row) -> usize| rows.iter().map(of).fold(head.len(), usize::max);
-    let name = width("NODE", |row| row.node.len());
-    let at = width("ADDRESS", |row| row.addresses().len());
-    let mut text = format!(
-        "LINK  PRIORITY  {:name$}  {:at$}   LATENCY  STATE\n",
-        "NODE", "ADDRESS"
-    );
-    for row in rows {
+    // The space leaves room for two digits, so that the column keeps its width from one run to the next.
+    let head = ["LINK", "PRIORITY", "NODE", "ADDRESS", " LATENCY", "STATE"].map(String::from);
+    let cells = |row: &Row| {
         let latency = row.latency_ms.map(|ms| format!("{ms:.2} ms"));
-        text += &format!(
-            "{:<4}  {:<8}  {:name$}  {:at$}  {:>8}  {}\n",
-            row.link,
-            row.priority,
-            row.node,
+        [
+            row.link.to_string(),
+            row.priority.to_string(),
+            row.node.clone(),
             row.addresses(),
-            latency.as_deref().unwrap_or("-"),
-            row.state
-        );
-    }
-    text
+            latency.unwrap_or_else(|| "-".to_owned()),
+            row.state.to_owned(),
+        ]
+    };
+    text::table([head].into_iter().chain(rows.iter().map(cells)), &[4])
 }
 
 /// The colour of the state, with which a line ends.
