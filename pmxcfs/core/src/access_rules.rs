@@ -455,13 +455,10 @@ fn quoted(word: &str) -> String {
 
 /// The text of a file as editors of other systems save it: with a byte order mark, or other line ends.
 pub fn decode(bytes: &[u8]) -> String {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+    // The odd byte of a truncated file is ignored.
+    let text = match bytes.as_chunks().0 {
+        [[0xff, 0xfe], rest @ ..] => String::from_utf16le_lossy(rest.as_flattened()),
+        [[0xfe, 0xff], rest @ ..] => String::from_utf16be_lossy(rest.as_flattened()),
         _ => String::from_utf8_lossy(bytes).replace('\u{feff}', ""),
     };
     text.replace("\r\n", "\n").replace('\r', "\n")

@@ -5,24 +5,33 @@ use crate::database::dump::BYTE_ORDER_MARK;
 /// The first line that `sqlite3` and `pvecm` write.
 const FIRST_LINE: &[u8] = b"PRAGMA foreign_keys=OFF;";
 
-pub(super) type Unit = fn([u8; 2]) -> u16;
+/// The byte order of a text in UTF-16.
+#[derive(Clone, Copy)]
+pub(super) enum Utf16 {
+    LittleEndian,
+    BigEndian,
+}
 
-/// How to read a text that starts like this, if it is in UTF-16.
-pub(super) fn wide(start: &[u8]) -> Option<Unit> {
-    match start {
-        [0xff, 0xfe, ..] | [1..0x80, 0, 1..0x80, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..0x80, 0, 1..0x80, ..] => Some(u16::from_be_bytes),
-        _ => None,
+impl Utf16 {
+    /// Recognizes a byte order mark, or two ASCII characters.
+    pub(super) fn detect(start: &[u8]) -> Option<Self> {
+        match start {
+            [0xff, 0xfe, ..] | [1..0x80, 0, 1..0x80, 0, ..] => Some(Self::LittleEndian),
+            [0xfe, 0xff, ..] | [0, 1..0x80, 0, 1..0x80, ..] => Some(Self::BigEndian),
+            _ => None,
+        }
     }
 }
 
 /// The start of a text in UTF-8, without a greeting before a dump.
 pub(super) fn plain_start(start: &[u8]) -> Vec<u8> {
-    let Some(unit) = wide(start) else {
-        return without_greeting(start).to_vec();
+    let units = start.as_chunks::<2>().0.as_flattened();
+    let text = match Utf16::detect(start) {
+        Some(Utf16::LittleEndian) => String::from_utf16le_lossy(units),
+        Some(Utf16::BigEndian) => String::from_utf16be_lossy(units),
+        None => return without_greeting(start).to_vec(),
     };
-    let units = Vec::from_iter(start.as_chunks().0.iter().copied().map(unit));
-    without_greeting(String::from_utf16_lossy(&units).as_bytes()).to_vec()
+    without_greeting(text.as_bytes()).to_vec()
 }
 
 pub(super) fn without_greeting(text: &[u8]) -> &[u8] {
