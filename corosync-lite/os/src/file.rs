@@ -68,6 +68,20 @@ fn finish(
             Durability::Synced => file.sync_all(),
         }
     });
+    rename_into_place(written, path, temporary, durability)
+}
+
+/// The second half of [`replace`], for a caller that has created and filled `temporary` itself, with the result
+/// `written`. Only the directory is synced here.
+///
+/// # Errors
+/// As for [`replace`].
+pub fn rename_into_place(
+    written: io::Result<()>,
+    path: &Path,
+    temporary: &Path,
+    durability: Durability,
+) -> io::Result<()> {
     if let Err(error) = written.and_then(|()| fs::rename(temporary, path)) {
         // It may not have been created.
         fs::remove_file(temporary).ok();

@@ -136,14 +136,11 @@ fn put(
             .map_err(|error| failed("write", path, &error))?;
         return sync_directory(path);
     };
-    let filled = fill(&mut file);
-    filled
+    let written = fill(&mut file)
         .and(close(file).map_err(io::Error::from))
-        .and_then(|()| last_check())
-        .and_then(|()| fs::rename(&own, path))
-        .inspect_err(|_| drop(fs::remove_file(&own)))
-        // There, this covers all earlier changes. A sync of the file would be a change of its own.
-        .and_then(|()| File::open(file::directory_of(path))?.sync_all())
+        .and_then(|()| last_check());
+    // In the tree, the sync of the directory covers all earlier changes. A sync of the file would be a change of its own.
+    file::rename_into_place(written, path, &own, Durability::Synced)
         .map_err(|error| failed("write", path, &error))
 }
 
