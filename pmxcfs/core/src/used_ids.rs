@@ -54,16 +54,6 @@ impl UsedIds {
         }
     }
 
-    /// Adds a VMID, and returns whether it is new.
-    pub fn insert(&mut self, id: u32) -> bool {
-        let is_new = !self.contains(id);
-        if is_new {
-            self.ranges.push((id, id));
-            self.join_ranges();
-        }
-        is_new
-    }
-
     /// The list with all that is in this one or in the other.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
@@ -176,13 +166,11 @@ mod tests {
     }
 
     #[test]
-    fn insert_reports_new_numbers() {
-        let mut used = list("100\n102\n");
-        assert_eq!(
-            [102, 101, 99].map(|id| used.insert(id)),
-            [false, true, true]
-        );
-        assert_eq!(used.to_string(), "99-102\n");
+    fn joined_is_none_without_new_numbers() {
+        let add = |ids: &str| joined(b"100\n102\n", ids.as_bytes());
+        assert_eq!(add("102\n"), None);
+        assert_eq!(add("101\n").unwrap(), "100-102\n");
+        assert_eq!(add("102\n101\n99\n").unwrap(), "99-102\n");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use pmxcfs_client::guests::Guest;
 use pmxcfs_core::layout::USED_IDS;
-use pmxcfs_core::used_ids::UsedIds;
+use pmxcfs_core::used_ids::{self, UsedIds};
 
 use super::files::{self, PUBLIC};
 use super::lock::LockGuard;
@@ -90,16 +90,13 @@ pub(crate) fn is_rejection(text: &str) -> bool {
 pub(crate) fn record(paths: &Paths, ids: impl Iterator<Item = u32>) -> CommandResult {
     let _lock = LockGuard::for_file(&paths.locks(), USED_IDS)?;
     let path = paths.pve(USED_IDS);
-    let mut used = UsedIds::parse(&files::read(&path)?.unwrap_or_default());
-    let mut is_changed = false;
-    for id in ids {
-        is_changed |= used.insert(id);
-    }
-    if !is_changed {
+    let present = files::read(&path)?.unwrap_or_default();
+    let added: String = ids.map(|id| format!("{id}\n")).collect();
+    let Some(text) = used_ids::joined(&present, added.as_bytes()) else {
         return Ok(());
-    }
+    };
     path.parent().map_or(Ok(()), files::make_directory)?;
-    files::replace(&path, used.to_string().as_bytes(), PUBLIC)
+    files::replace(&path, &text, PUBLIC)
 }
 
 /// Path of the lock that reserves a VMID.
