@@ -12,9 +12,8 @@ use pmxcfs_core::memdb::GuestPath;
 
 use super::guests::Guest;
 use crate::change::contents;
-use crate::cluster::formats::sections;
+use crate::cluster::formats::{schedule, sections};
 use crate::cluster::value::listed;
-use crate::host::keys::updatecerts::SCHEDULE;
 use crate::host::{Host, Paths, files};
 
 /// The most entries of a list.
@@ -45,7 +44,7 @@ impl OwnFiles {
                 && !STATUS.iter().any(has_name_of)
                 // Every node of Proxmox VE that has had a guest has this list.
                 && path != Path::new(layout::USED_IDS)
-                && content.as_deref() != Some(SCHEDULE.as_bytes())
+                && !content.as_deref().is_some_and(schedule::is_initial)
             {
                 own.insert(path, content);
             }
@@ -143,10 +142,7 @@ fn is_of_installer(path: &Path, content: &[u8]) -> bool {
     };
     match path.to_str() {
         Some("datacenter.cfg") => has_only("keyboard:"),
-        // A schedule without a job. Proxmox VE words its comments differently.
-        Some("vzdump.cron") => String::from_utf8_lossy(content)
-            .lines()
-            .all(|line| line.is_empty() || line.starts_with('#') || line.starts_with("PATH=")),
+        Some(schedule::FILE) => !schedule::has_job(content),
         Some("user.cfg") => has_only("user:root@pam:"),
         Some("storage.cfg") => sections::parse(content)
             .iter()

@@ -5,10 +5,12 @@
 //! | [`sections`] | `TYPE: NAME`, then indented `KEY VALUE`: storages, jobs, HA, SDN, mappings |
 //! | [`settings`] | `KEY: VALUE`: `datacenter.cfg`, guests, the options of the firewall |
 //! | [`ceph`] | `[NAME]`, then `KEY = VALUE`: `ceph.conf` |
+//! | [`schedule`] | a crontab: `vzdump.cron` |
 //!
 //! Invariant: no content is an error. What Proxmox VE ignores is ignored.
 
 pub(crate) mod ceph;
+pub(crate) mod schedule;
 pub(crate) mod sections;
 pub(crate) mod settings;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use pmxcfs_client::mount::State;
 use pmxcfs_core::layout;
 
+use crate::cluster::formats::schedule;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::changes::{Changes, Mode};
@@ -53,11 +54,6 @@ const OBSERVED: [&str; 7] = [
     "sdn",
     "virtual-guest",
 ];
-/// Initial content of the backup schedule.
-pub(crate) const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n\
-                        # Automatically generated file - do not edit\n\n\
-                        PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
-
 /// Options for updating the cluster's files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UpdateOptions {
@@ -184,7 +180,7 @@ pub(crate) fn is_placeholder(paths: &Paths, inner: &Path) -> bool {
         .and_then(|it| it.split_once('/'));
     match in_node.map_or(&*text, |(_, name)| name) {
         layout::node::LRM_STATUS => in_node.is_some(),
-        "vzdump.cron" => fs::read(path).is_ok_and(|it| it == SCHEDULE.as_bytes()),
+        schedule::FILE => fs::read(path).is_ok_and(|it| schedule::is_initial(&it)),
         "priv" => false,
         name if OF_GUESTS.contains(&name) || OBSERVED.contains(&&*text) => {
             files::names(&path).is_ok_and(|names| names.is_empty())
@@ -436,9 +432,9 @@ fn directories(changes: &mut Changes<'_>, name: &NodeName) -> CommandResult {
 }
 
 fn schedule(changes: &mut Changes<'_>) -> CommandResult {
-    let path = changes.host().paths.pve("vzdump.cron");
+    let path = changes.host().paths.pve(schedule::FILE);
     if !path.exists() {
-        changes.file(&path, SCHEDULE.as_bytes(), PUBLIC)?;
+        changes.file(&path, schedule::INITIAL.as_bytes(), PUBLIC)?;
     }
     schedule_link(changes)
 }
@@ -453,7 +449,7 @@ pub(crate) fn own_files(paths: &Paths) -> [std::path::PathBuf; 2] {
 fn schedule_link(changes: &mut Changes<'_>) -> CommandResult {
     let paths = &changes.host().paths;
     let [link, kept] = own_files(paths);
-    let schedule = paths.pve("vzdump.cron");
+    let schedule = paths.pve(schedule::FILE);
     let has_directory = link.parent().is_some_and(Path::is_dir);
     if !schedule.exists() || !has_directory || link.is_symlink() {
         return Ok(());
@@ -471,7 +467,7 @@ fn schedule_link(changes: &mut Changes<'_>) -> CommandResult {
 pub(crate) fn unlink_schedule(changes: &mut Changes<'_>) -> CommandResult {
     let paths = &changes.host().paths;
     let [link, kept] = own_files(paths);
-    if !fs::read_link(&link).is_ok_and(|target| target == paths.pve("vzdump.cron")) {
+    if !fs::read_link(&link).is_ok_and(|target| target == paths.pve(schedule::FILE)) {
         return Ok(());
     }
     match files::read(&kept)? {
