@@ -31,6 +31,8 @@ pub struct Report {
     pub limited_by: Vec<String>,
     /// The nodes whose daemons are too old to be members together with this one.
     pub too_old: Vec<String>,
+    /// Whether this node has left the cluster to those daemons, rather than turned them away. `read_only` then says so.
+    pub stays_out: bool,
     /// Whether changes are made without a majority of the copies.
     pub offline: bool,
     /// Offline changes that wait on this node.
@@ -43,10 +45,34 @@ pub struct Report {
     pub waits_for: Vec<String>,
     /// Why changes are confirmed in the ring instead of directly.
     pub ring_only: Option<String>,
+    /// `refused`, `read_only` and `ring_only` in their parts.
+    pub problems: Problems,
     /// While this node is read-only for a synchronization: a number that rises as that makes progress.
     pub progress: Option<u64>,
     /// The daemons of all nodes.
     pub nodes: Vec<Node>,
+}
+
+/// The problems of this node. Each field belongs to the message of the same name in [`Report`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Problems {
+    /// Why the cluster does not accept this node's database.
+    pub refused: Option<Problem>,
+    /// Why this node is read-only.
+    pub read_only: Option<Problem>,
+    /// Why changes are confirmed in the ring.
+    pub ring_only: Option<Problem>,
+}
+
+/// A problem, and how to fix it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Problem {
+    /// What is wrong.
+    pub cause: String,
+    /// What the admin can do, if the daemon knows.
+    pub remedy: Option<String>,
 }
 
 /// The daemon of a node, as that of this node sees it. Proxmox VE's tells nothing about itself.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
 use pmxcfs_client::clock;
-use pmxcfs_client::report::{Node, Report, RunningGuest};
+use pmxcfs_client::report::{Node, Problem, Problems, Report, RunningGuest};
 use pmxcfs_core::{
     dcdb::commit::Summary,
     status::{NodeInfo, Status, kvstore::STATE_KEY},
@@ -208,6 +208,15 @@ fn own_state(summary: &Summary, own: u32, programs: Programs, guests: Vec<Runnin
     state
 }
 
+/// The parts of one of this daemon's messages, which have the form `CAUSE` or `CAUSE; FIX`.
+fn problem(message: &str) -> Problem {
+    let parts = message.split_once("; ");
+    Problem {
+        cause: parts.map_or(message, |(cause, _)| cause).to_owned(),
+        remedy: parts.map(|(_, remedy)| remedy.to_owned()),
+    }
+}
+
 /// Replaces the file. `mode`: `cluster`, `local` or `standalone`.
 pub(crate) fn write_report(
     path: &Path,
@@ -221,12 +230,18 @@ pub(crate) fn write_report(
         mode: Some(mode.to_owned()),
         limited_by: summary.limited_by.clone(),
         too_old: summary.too_old.clone(),
+        stays_out: summary.stays_out,
         offline: summary.is_offline,
         unmerged: summary.unmerged,
         refused: summary.refused.clone(),
         read_only: summary.read_only.clone(),
         waits_for: summary.waits_for.clone(),
         ring_only: detour.map(str::to_owned),
+        problems: Problems {
+            refused: summary.refused.as_deref().map(problem),
+            read_only: summary.read_only.as_deref().map(problem),
+            ring_only: detour.map(problem),
+        },
         progress: summary.progress,
         nodes: nodes.to_vec(),
     };
@@ -234,5 +249,32 @@ pub(crate) fn write_report(
     let fill = |file: &mut File| file.write_all(text.as_bytes());
     if let Err(error) = file::replace(path, &new, 0o666, Durability::Cached, fill) {
         tracing::warn!("cannot write '{}': {error}", path.display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_has_messages_and_their_parts() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("report");
+        let summary = Summary {
+            refused: Some("a".to_owned()),
+            read_only: Some("b; c; d".to_owned()),
+            stays_out: true,
+            ..Summary::default()
+        };
+        write_report(&path, "cluster", &summary, Some("e; f"), &[]);
+        let report = Report::read(&path).unwrap();
+        assert_eq!(report.read_only, summary.read_only);
+        assert!(report.stays_out);
+        let parts = json!({
+            "refused": {"cause": "a", "remedy": null},
+            "read_only": {"cause": "b", "remedy": "c; d"},
+            "ring_only": {"cause": "e", "remedy": "f"},
+        });
+        assert_eq!(json!(report.problems), parts);
     }
 }

@@ -258,6 +258,7 @@ impl<G: Group> Runner<G> {
         drop(core);
         if self.shared.freshness.is_behind() && summary.waits_for.is_empty() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
+            summary.stays_out = false;
         }
         self.report_at = now.at + REPORT;
         if !std::mem::take(&mut self.has_news)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corosync_os::text::{counted, one_line};
 use pmxcfs_client::members::Member;
-use pmxcfs_client::report::{Node, Report, RunningGuest};
+use pmxcfs_client::report::{Node, Problem, Problems, Report, RunningGuest};
 use pmxcfs_core::wire::level::OLDEST_RELEASE;
 use serde::Serialize;
 
@@ -36,6 +36,9 @@ pub(crate) struct Replication {
     pub(crate) limited_by: Vec<String>,
     /// The nodes whose daemons are too old to be members together with this one.
     pub(crate) too_old: Vec<String>,
+    /// Whether this node has left the cluster to those daemons.
+    #[serde(skip_serializing)]
+    pub(crate) stays_out: bool,
     /// Whether changes are made without a majority of the copies.
     pub(crate) offline: bool,
     /// Offline changes that wait on this node.
@@ -49,6 +52,9 @@ pub(crate) struct Replication {
     /// Why changes are confirmed in the ring instead of directly.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ring_only: Option<String>,
+    /// `refused`, `read_only` and `ring_only` in their parts.
+    #[serde(skip_serializing)]
+    pub(crate) problems: Problems,
     /// The daemons of all nodes.
     #[serde(skip_serializing)]
     pub(crate) nodes: Vec<Daemon>,
@@ -95,12 +101,14 @@ impl From<Report> for Replication {
             mode: report.mode,
             limited_by: report.limited_by,
             too_old: report.too_old,
+            stays_out: report.stays_out,
             offline: report.offline,
             unmerged: report.unmerged,
             refused: report.refused,
             read_only: report.read_only,
             waits_for: report.waits_for,
             ring_only: report.ring_only,
+            problems: report.problems,
             nodes: report.nodes.into_iter().map(Daemon::from).collect(),
             conflicts: None,
         }
@@ -217,9 +225,7 @@ impl Replication {
 
     /// Why this node accepts no changes, unless it is refused or lacks quorum.
     pub(crate) fn read_only_note(&self) -> Option<Note> {
-        let why = self.read_only.as_ref()?;
-        // The daemon's text ends with what to do.
-        let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+        let (what, remedy) = explain(&self.problems.read_only, &self.read_only)?;
         if self.waits_for.is_empty() {
             let what = format!("/etc/pve is read-only: {what}");
             return Some(Note::new(true, "Read-only", &what, remedy));
@@ -236,26 +242,18 @@ impl Replication {
         if self.is_local() {
             add(true, "Local mode", LOCAL_MODE, LEAVE_LOCAL_MODE);
         }
-        if let Some(why) = &self.refused {
-            // The daemon's text ends with the way back.
-            let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+        if let Some((what, remedy)) = explain(&self.problems.refused, &self.refused) {
             add(true, "Other cluster", what, remedy);
         }
         if let Some(note) = self.read_only_note() {
             add(note.is_failure, &note.title, &note.what, &note.remedy);
         }
-        // If it is this node that stays out, the reason for being read-only has said so.
-        let names = self.too_old.join(", ");
-        let what = format!("pmxcfs on {names} is older than {OLDEST_RELEASE}");
-        let is_said = (self.read_only.as_ref()).is_some_and(|why| why.starts_with(&what));
-        if !self.too_old.is_empty() && !is_said {
+        if !self.too_old.is_empty() && !self.stays_out {
+            let names = self.too_old.join(", ");
+            let what =
+                format!("pmxcfs on {names} is older than {OLDEST_RELEASE}, and is turned away");
             let remedy = "upgrade it there, or stop pve-cluster there until you can";
-            add(
-                false,
-                "Too old",
-                &format!("{what}, and is turned away"),
-                remedy,
-            );
+            add(false, "Too old", &what, remedy);
         }
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
             let title = counted(count, "open conflict");
@@ -288,8 +286,7 @@ impl Replication {
             let remedy = concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there");
             add(false, MIXED, &what, remedy);
         }
-        if let Some(why) = &self.ring_only {
-            let (why, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+        if let Some((why, remedy)) = explain(&self.problems.ring_only, &self.ring_only) {
             let what =
                 format!("changes are confirmed in the ring, which is safe but slower: {why}");
             add(false, "Slow confirmations", &what, remedy);
@@ -298,13 +295,59 @@ impl Replication {
     }
 }
 
+/// The cause of a problem, and its remedy. A daemon that has not been restarted since the upgrade from 0.1.7 reports
+/// only the `message`.
+fn explain<'a>(
+    problem: &'a Option<Problem>,
+    message: &'a Option<String>,
+) -> Option<(&'a str, &'a str)> {
+    match problem {
+        Some(Problem { cause, remedy }) => Some((cause, remedy.as_deref().unwrap_or(SEE_LOG))),
+        None => Some((message.as_deref()?, SEE_LOG)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
 
+    use serde_json::json;
+
     use super::*;
     use crate::host::daemon_report::FILE;
     use crate::host::test_node::TestNode;
+
+    fn notes(report: serde_json::Value) -> Vec<String> {
+        let report: Report = serde_json::from_value(report).unwrap();
+        let notes = Replication::from(report).notes().into_iter();
+        notes
+            .map(|it| format!("{}|{}|{}", it.title, it.what, it.remedy))
+            .collect()
+    }
+
+    #[test]
+    fn notes_come_from_typed_fields() {
+        let problems = json!({
+            "refused": {"cause": "a; b", "remedy": "c"},
+            "read_only": {"cause": "d"},
+        });
+        let report = json!({"refused": "x", "read_only": "y", "problems": problems});
+        let read_only = format!("Read-only|/etc/pve is read-only: d|{SEE_LOG}");
+        assert_eq!(notes(report), ["Other cluster|a; b|c", &read_only]);
+    }
+
+    #[test]
+    fn message_of_older_daemon_is_shown_whole() {
+        let expected = format!("Other cluster|a; b|{SEE_LOG}");
+        assert_eq!(notes(json!({"refused": "a; b"})), [expected]);
+    }
+
+    #[test]
+    fn node_that_stays_out_turns_nobody_away() {
+        let turned_away = notes(json!({"too_old": ["n2"]}));
+        assert!(turned_away[0].starts_with("Too old|pmxcfs on n2 is older"));
+        assert!(notes(json!({"too_old": ["n2"], "stays_out": true})).is_empty());
+    }
 
     #[test]
     fn report_counts_only_while_daemon_runs() {

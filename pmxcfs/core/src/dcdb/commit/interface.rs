@@ -124,6 +124,8 @@ pub struct Summary {
     pub limited_by: Vec<String>,
     /// Names of the nodes whose daemons are too old to be members together with this one.
     pub too_old: Vec<String>,
+    /// Whether this node has left the group to those daemons. `read_only` then says so.
+    pub stays_out: bool,
     /// Whether changes are made without a majority of the copies.
     pub is_offline: bool,
     /// How many offline changes wait to be merged.

@@ -415,6 +415,7 @@ impl Committer {
             read_only,
             refused,
             too_old: self.too_old.names(&self.member),
+            stays_out: matches!(self.member.refused, Some(Refusal::TooOldNodes(_))),
             waits_for: (waiting.into_iter().flat_map(UpToDate::awaited))
                 .map(|it| self.member.name_of(*it))
                 .collect(),
