@@ -20,11 +20,6 @@ pub(super) enum Found<'a> {
 }
 
 impl Fs {
-    #[cfg(test)]
-    pub(crate) fn lookup(&self, dir: u64, name: &[u8]) -> Result<Option<Attr>, FsError> {
-        self.lookup_in(&mut self.known(), dir, name)
-    }
-
     /// Looks up a name for the thread `pid`; `None` if it does not exist. Also returns whether the name may
     /// get a lifetime.
     ///

@@ -19,14 +19,10 @@ use nix::{
 use pmxcfs_client::clock;
 
 use super::{
-    answer::{Answers, Caller, Source},
+    answer::{Answers, Caller},
     pieces::{Pieces, Recipient},
 };
-use crate::{
-    cluster::StatusService,
-    fs::{Access, Fs},
-    metrics::METRICS,
-};
+use crate::{cluster::StatusService, fs::Fs, metrics::METRICS};
 
 /// Directory for the memory shared with clients.
 pub(crate) const SHARED_MEMORY: &str = "/dev/shm";
@@ -70,28 +66,6 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Starts to serve clients. They can connect when this returns, unless another process uses the
-    /// name: then it is logged, and retried.
-    ///
-    /// # Errors
-    /// If a thread or descriptor cannot be created.
-    #[cfg(test)]
-    pub(crate) fn start(
-        options: Options,
-        status: Arc<StatusService>,
-        backend: Arc<dyn pmxcfs_core::dcdb::Backend>,
-    ) -> io::Result<Self> {
-        let access = Access::new(options.readers);
-        let follower = Arc::clone(&access);
-        let tree = move || {
-            backend.catch_up();
-            let tree = backend.snapshot();
-            follower.follow(&tree);
-            tree
-        };
-        Listening::new(options, status, Box::new(tree), access)?.serve()
-    }
-
     /// Closes all connections; returns when the name is free.
     pub(crate) fn stop(&self) {
         if let Err(error) = self.stop.write(1) {
@@ -115,26 +89,18 @@ impl fmt::Debug for Service {
 pub(crate) struct Listening(Serving);
 
 impl Listening {
-    /// Its answers come from the tree that a mount shows, so that both agree.
+    /// Listens for clients. If another process uses the name, that is logged, and retried. The answers come from the tree
+    /// that the mount shows, so that both agree.
     pub(crate) fn beside(
         options: Options,
         status: Arc<StatusService>,
         fs: Arc<Fs>,
     ) -> io::Result<Self> {
         let access = Arc::clone(fs.access());
-        let tree = move || {
+        let tree = Box::new(move || {
             fs.catch_up();
             fs.snapshot()
-        };
-        Self::new(options, status, Box::new(tree), access)
-    }
-
-    fn new(
-        options: Options,
-        status: Arc<StatusService>,
-        tree: Source,
-        access: Arc<Access>,
-    ) -> io::Result<Self> {
+        });
         let server = Server::new(qb::Options {
             directory: options.directory.clone(),
             sends_events: false,

@@ -98,8 +98,20 @@ fn open(fs: &Fs, name: &str, flags: i32) -> Opened {
     fs.open(ino, request(flags)).unwrap()
 }
 
+/// Looks up a name as the FUSE adapter does, with every contested file open in a reader.
+fn lookup(fs: &Fs, dir: u64, name: &str) -> Option<Attr> {
+    loop {
+        match fs.lookup_name(dir, name.as_bytes(), 0) {
+            Ok(found) => return found.map(|(attr, _)| attr),
+            Err(Halt::Contested(ino)) => fs.decide(ino, |_| true),
+            Err(Halt::Pages(ino)) => fs.drop_pages(ino),
+            Err(halt) => panic!("{name}: {halt:?}"),
+        }
+    }
+}
+
 fn ino(fs: &Fs, name: &str) -> u64 {
-    fs.lookup(ROOT_INO, name.as_bytes()).unwrap().unwrap().ino
+    lookup(fs, ROOT_INO, name).unwrap().ino
 }
 
 fn write_as(

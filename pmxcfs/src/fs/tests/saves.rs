@@ -229,7 +229,7 @@ fn directory_is_not_empty_here_only() {
             backend.remote(op::delete("d"));
             backend.remote(op::mkdir("d"));
             assert_eq!(flush(&fs, file), Err(FsError::Removed));
-            assert_eq!(fs.lookup(ino(&fs, "d"), TEMPORARY.as_bytes()), Ok(None));
+            assert_eq!(lookup(&fs, ino(&fs, "d"), TEMPORARY), None);
         } else {
             assert_eq!(
                 errno(wait(|done| fs.rmdir_then(ROOT_INO, b"d", done))),

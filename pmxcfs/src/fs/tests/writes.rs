@@ -217,7 +217,7 @@ fn reused_inode_rejects_old_writes() {
         apply_all(tree, stamp(2, 9), &[op::put("common", "SAME")]);
         tree.continue_counters(&counters);
     });
-    let other = fs.lookup(ROOT_INO, b"other").unwrap().unwrap();
+    let other = lookup(&fs, ROOT_INO, "other").unwrap();
     assert_ne!(other.ino, number);
     assert_eq!(fs.getattr(other.ino).unwrap().ino, number);
     let new = open(&fs, "other", libc::O_RDWR);

@@ -23,8 +23,12 @@ use pmxcfs_core::dcdb::Backend as _;
 use super::{files, service};
 use crate::{
     cluster::StatusService,
-    fs::{testing::MemBackend, vmlist},
-    service::{Options, Service},
+    fs::{
+        Fs, FsConfig,
+        testing::{FixedStatus, MemBackend},
+        vmlist,
+    },
+    service::{Listening, Options, Service},
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,8 +59,17 @@ impl Running {
             readers: getgid().as_raw(),
             directory: directory.path().to_owned(),
         };
+        let fs = Arc::new(Fs::new(FsConfig {
+            backend: Arc::clone(&files) as _,
+            status: Arc::new(FixedStatus::default()),
+            node: "n1".to_owned(),
+            gid: options.readers,
+            clock: || 0,
+        }));
+        files.observe(&fs);
+        let listening = Listening::beside(options, status, fs).unwrap();
         Self {
-            service: Service::start(options, status, files).unwrap(),
+            service: listening.serve().unwrap(),
             name: name.to_owned(),
             _directory: directory,
         }

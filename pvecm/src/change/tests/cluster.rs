@@ -12,7 +12,7 @@ use crate::change::apply_conf::Rollout;
 use crate::change::delnode::{self, Removed};
 use crate::change::{addnode, link};
 use crate::cli::{Command, Link, LinkAction};
-use crate::cluster::conf::ClusterConf;
+use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::corosync::conf_file;
@@ -399,13 +399,20 @@ fn node_votes_at_once_if_members_need_qdevice() {
 }
 
 #[test]
-fn votes_saturate_instead_of_overflow() {
+fn total_of_votes_does_not_overflow() {
     let node = member();
     let most = CONF.replacen("quorum_votes: 1", "quorum_votes: 4294967295", 1);
     node.host.write("etc/pve/corosync.conf", most);
     node.remount();
+    let votes = || {
+        let nodes = clusterconf::read(&node.host).unwrap().nodes();
+        let each = Vec::from_iter(nodes.iter().map(|it| it.votes));
+        (each, NodeEntry::votes_of(&nodes))
+    };
     add(&node).unwrap();
+    assert_eq!(votes(), (vec![u32::MAX, 1, 0], 1 << 32));
     delete(&node).unwrap();
+    assert_eq!(votes(), (vec![u32::MAX, 0], (1 << 32) - 1));
 }
 
 /// A change that is killed while it holds the cluster lock.
