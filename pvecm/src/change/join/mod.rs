@@ -5,6 +5,9 @@
 //! | [`checks`], `faults` | checks before anything changes, and what they have found |
 //! | `swapped` | detection of swapped links |
 //! | [`steps`] | the changes in order, and their rollback |
+//! | `admission` | validation of what the member sends |
+//! | `old_database` | backup and removal of this node's database |
+//! | `waits` | waiting for quorum, and for a configuration to be applied |
 //! | [`guests`], `uids` | import of this node's guests; their identities |
 //! | `own_files` | the list of its other files, which the cluster's replace |
 //!
@@ -22,15 +25,18 @@
 //! After an error, a signal or a kill, this node is restored to its previous state, and its entry
 //! is removed from the cluster if the member is reachable.
 
+mod admission;
 pub(crate) mod checks;
 pub(crate) mod faults;
 pub(crate) mod guests;
+mod old_database;
 mod own_files;
 pub(crate) mod steps;
 mod swapped;
 #[cfg(test)]
 mod tests;
 mod uids;
+mod waits;
 
 use std::net::IpAddr;
 use std::path::Path;

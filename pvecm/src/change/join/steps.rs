@@ -3,57 +3,41 @@
 //! Invariant: each change is in the journal before it is made. After an error, a signal or a kill
 //! at any time, everything can be rolled back; after a kill, the next command does it.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use corosync_os::text::ShellCommand;
 
-use super::Plan;
 use super::guests::{self, Guest};
 use super::own_files::OwnFiles;
-use crate::change::stall::STALL;
+use super::waits::{self, Waited};
+use super::{Plan, admission, old_database};
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
 use crate::change::{ha, proxmox_ve, qdevice};
 use crate::change::{probation, unfinished};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::database::{self, FILES};
-use crate::host::files::{KEY, PUBLIC, failed};
+use crate::host::files::{KEY, PUBLIC};
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{ClusterState, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
-use crate::host::stop::interrupted;
 use crate::host::system::Machine;
 use crate::host::terminal::output::waiting;
+use crate::host::undo::rollback;
 use crate::host::undo::transaction::Transaction;
-use crate::host::undo::{journal, rollback};
-use crate::host::wait::{until, while_moving};
-use crate::host::{Host, clusterconf, daemon_report, unix_time, vmid};
+use crate::host::wait::until;
+use crate::host::{Host, database, vmid};
 
-/// Key sizes that Corosync accepts.
-const KEY_SIZES: std::ops::RangeInclusive<usize> = 128..=4096;
 /// How long a member may take to notice that this node has left the ring.
 const GONE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How often Corosync is started before its exit counts as an error.
-const OVERTAKEN: usize = 3;
-
-/// Quorum is polled this many times for each check whether Corosync has exited.
-const LOOKS_PER_QUESTION: u32 = 5;
+const STARTS_MAX: usize = 3;
 
 const TAKE_DEVICE: &str = "copy the key of the cluster's QDevice, and start corosync-qdevice";
-
-/// Result of waiting for quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Waited {
-    Quorate,
-    /// Corosync has exited.
-    Overtaken,
-}
 
 /// The entry of this node in the cluster configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,42 +264,11 @@ impl Join<'_> {
         for warning in &admitted.warnings {
             machine.report(&format!("cluster: {warning}"));
         }
-        let conf = self.examine(&admitted)?;
+        let conf = admission::validate(host, self.plan, &admitted)?;
         self.has_votes = !probation::is_on_probation(&conf, host.name.as_str());
         self.admitted = Some((admitted, conf));
         machine.report("Join request OK, finishing setup locally");
         Ok(())
-    }
-
-    /// Validates what the member has sent before it is used.
-    fn examine(&self, admitted: &Admitted) -> CommandResult<ClusterConf> {
-        if !KEY_SIZES.contains(&admitted.authkey.len()) {
-            return Err(CommandError::failed(format!(
-                "the key that the member sent has {} bytes: corosync takes {} to {}",
-                admitted.authkey.len(),
-                KEY_SIZES.start(),
-                KEY_SIZES.end()
-            )));
-        }
-        let conf = ClusterConf::parse(&admitted.conf).map_err(|error| {
-            CommandError::failed(format!("the configuration that the member sent: {error}"))
-        })?;
-        let own = self.node.host.name.as_str();
-        let entry = conf.node(own).ok_or_else(|| {
-            CommandError::failed(format!(
-                "the configuration that the member sent has no node '{own}'"
-            ))
-        })?;
-        let is_own = |address: &String| {
-            let address = address.parse();
-            address.is_ok_and(|address| self.plan.own_addresses().contains(&address))
-        };
-        if entry.addresses.is_empty() || !entry.addresses.values().all(is_own) {
-            return Err(CommandError::failed(format!(
-                "the configuration that the member sent has node '{own}' at other addresses than asked for"
-            )));
-        }
-        Ok(conf)
     }
 
     fn stop(&mut self, transaction: &mut Transaction) -> CommandResult {
@@ -327,7 +280,7 @@ impl Join<'_> {
         for line in self.own_files.warning(&host.paths) {
             machine.report(&line);
         }
-        // Somebody may have saved the first one since the checks.
+        // A first file may have been saved since the checks.
         if !self.plan.replaces_files
             && let Some(refusal) = self.own_files.refusal(host)
         {
@@ -347,50 +300,13 @@ impl Join<'_> {
         transaction.replace(&paths.local_conf(), &admitted.conf, PUBLIC)
     }
 
-    /// Backs up the old database as text, or else as it is.
     fn back_up(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let Node { host, machine } = self.node;
-        let current = host.paths.database("config.db");
-        if !current.exists() {
-            return Ok(());
-        }
-        let time = unix_time().as_secs();
-        let directory = host.paths.database("backup");
-        let copy = directory.join(database::copy_name(time));
-        machine.report(&format!("backup old database to '{}'", copy.display()));
-        database::make_directory(&directory, transaction)?;
-        transaction.save(&copy)?;
-        self.backup = Some(copy.clone());
-        let error = match database::dump(&current, &copy, &journal::directory(&host.paths)) {
-            Ok(()) => return Ok(()),
-            Err(error) => error,
-        };
-        if error.is_full() {
-            return Err(CommandError::failed(format!(
-                "cannot back up the old database to '{}': {error}; free some space there",
-                directory.display()
-            )));
-        }
-        let whole = host.paths.database(format!("config.db.{time}.bak"));
-        machine.report(&format!(
-            "warning: no backup of the old database as text: {error}; it is kept as '{}'",
-            whole.display()
-        ));
-        transaction.save(&whole)?;
-        self.backup = Some(whole.clone());
-        fs::hard_link(&current, &whole).map_err(|error| failed("keep", &whole, &error))
+        self.backup = old_database::back_up(self.node, transaction)?;
+        Ok(())
     }
 
     fn move_away(&mut self, transaction: &mut Transaction) -> CommandResult {
-        for name in FILES {
-            let path = self.node.host.paths.database(name);
-            if path.exists() {
-                transaction.move_away(&path)?;
-            } else {
-                transaction.save(&path)?;
-            }
-        }
-        Ok(())
+        old_database::move_away(self.node.host, transaction)
     }
 
     fn start(&mut self, transaction: &mut Transaction) -> CommandResult {
@@ -408,57 +324,22 @@ impl Join<'_> {
     }
 
     fn wait_for_quorum(&mut self, transaction: &mut Transaction) -> CommandResult {
-        for left in (0..OVERTAKEN).rev() {
+        for left in (0..STARTS_MAX).rev() {
             let Some((_, conf)) = &self.admitted else {
                 break;
             };
-            if self.wait(conf, left > 0)? == Waited::Quorate {
+            if waits::for_quorum(self.node, self.plan.timeout, conf, left > 0)? == Waited::Quorate {
                 break;
             }
-            self.again(transaction)?;
+            self.restart_corosync(transaction)?;
         }
         Ok(())
-    }
-
-    /// Waits for quorum. With `may_end`, an exit of Corosync is not an error yet.
-    fn wait(&self, conf: &ClusterConf, may_end: bool) -> CommandResult<Waited> {
-        let Node { host, machine } = self.node;
-        let timeout = self.plan.timeout;
-        let mut looks = 0_u32;
-        let progress = || daemon_report::read(&host.paths)?.progress;
-        let seen = while_moving(timeout, progress, || {
-            if machine.is_interrupted() {
-                return Some(Err(interrupted()));
-            }
-            // The cluster's files arrive after quorum.
-            let is_there = machine.ring().is_quorate(host)
-                && clusterconf::read(host)
-                    .is_ok_and(|conf| conf.node(host.name.as_str()).is_some());
-            if is_there {
-                return Some(Ok(Waited::Quorate));
-            }
-            // This check starts a process, so it runs less often.
-            looks = looks.wrapping_add(1);
-            let asks = may_end && looks.is_multiple_of(LOOKS_PER_QUESTION);
-            (asks && machine.services().corosync_has_exited()).then_some(Ok(Waited::Overtaken))
-        });
-        if let Some(waited) = seen {
-            if matches!(waited, Ok(Waited::Quorate)) {
-                machine.report("OK");
-            }
-            return waited;
-        }
-        let mut text = format!("no quorum within {} seconds", timeout.as_secs());
-        for line in machine.ring().diagnosis(host, conf) {
-            text += &format!("\n* {line}");
-        }
-        Err(CommandError::failed(text))
     }
 
     /// Starts again with the current configuration of the cluster. Corosync exits when it joins a
     /// ring whose configuration is newer than its own, which happens if the cluster was changed
     /// while this node was joining.
-    fn again(&mut self, transaction: &mut Transaction) -> CommandResult {
+    fn restart_corosync(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
         machine.report(
             "corosync has exited, as it does when the cluster's configuration changes during a \
@@ -477,7 +358,7 @@ impl Join<'_> {
                 self.peer.name()
             ))
         })?;
-        let conf = self.examine(&admitted)?;
+        let conf = admission::validate(host, self.plan, &admitted)?;
         let path = host.paths.local_conf();
         transaction.replace(&path, &admitted.conf, PUBLIC)?;
         machine
@@ -499,33 +380,9 @@ impl Join<'_> {
             self.node.machine.report(&format!(
                 "this node is online and has its votes (configuration version {version})"
             ));
-            self.await_taken(version)?;
+            waits::until_applied(self.node, version)?;
         }
         Ok(())
-    }
-
-    /// Waits until the running cluster has applied a configuration version.
-    fn await_taken(&self, version: u64) -> CommandResult {
-        let _waiting = waiting(&format!("the cluster to apply version {version}"));
-        let taken = until(STALL, || {
-            if self.node.machine.is_interrupted() {
-                return Some(Err(interrupted()));
-            }
-            self.has_taken(version).then_some(Ok(()))
-        });
-        taken.unwrap_or_else(|| {
-            Err(CommandError::failed(format!(
-                "the cluster has not applied version {version} of its configuration within {} \
-                 seconds",
-                STALL.as_secs()
-            )))
-        })
-    }
-
-    fn has_taken(&self, version: u64) -> bool {
-        let members = crate::host::pve::members(&self.node.host.paths);
-        let cluster = members.ok().and_then(|members| members.cluster);
-        cluster.is_some_and(|cluster| cluster.version >= version && cluster.quorate == 1)
     }
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
@@ -613,7 +470,9 @@ impl Join<'_> {
             && let Ok(version) = probation::revoke(self.node.host, own)
         {
             let _waiting = waiting(&format!("the cluster to apply version {version}"));
-            until(GONE_TIMEOUT, || self.has_taken(version).then_some(()));
+            until(GONE_TIMEOUT, || {
+                waits::is_applied(self.node.host, version).then_some(())
+            });
         }
         self.withdrawn = Some(asked);
     }
