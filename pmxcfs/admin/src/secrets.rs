@@ -59,9 +59,9 @@ pub(super) fn exposure(
         } else {
             grant
         });
-        (!grant.is_private()).then(|| Member {
+        (!grant.is_private()).then(|| ImportedEntry {
             is_from_root: is_exposed && !knows_rules && access.is_for_root(),
-            ..Member::new(path, access, entry, had, grant)
+            ..ImportedEntry::new(path, access, entry, had, grant)
         })
     });
     let files: Vec<_> = files.collect();
@@ -93,7 +93,7 @@ pub(super) fn exposure(
 }
 
 /// A file or directory of an archive, and what it gets in the tree.
-struct Member<'a> {
+struct ImportedEntry<'a> {
     path: &'a [u8],
     access: &'a Access,
     entry: &'a TreeEntry,
@@ -104,7 +104,7 @@ struct Member<'a> {
     is_from_root: bool,
 }
 
-impl<'a> Member<'a> {
+impl<'a> ImportedEntry<'a> {
     /// `had` is what the archive's own rules give it.
     fn new(
         path: &'a [u8],
@@ -166,8 +166,8 @@ fn is_known_by_name(key: ClusterKey) -> bool {
 }
 
 /// Why a file outside of `priv` may be a secret.
-fn suspicion(member: &Member<'_>) -> Option<String> {
-    let Member {
+fn suspicion(member: &ImportedEntry<'_>) -> Option<String> {
+    let ImportedEntry {
         path,
         access,
         entry,

@@ -25,7 +25,7 @@ use pmxcfs_client::{
     access::modes::is_private,
     address::node_name,
     typed_paths::tree_path,
-    watch::{Event, Kind, REQUEST_MAX, Watch},
+    watch::{Event, Kind, REQUEST_MAX, TreeWatch},
 };
 use pmxcfs_core::memdb::{VIRTUAL_NAMES, components, printable};
 use serde_json::json;
@@ -104,7 +104,7 @@ impl Repeat {
     }
 }
 
-fn begin(options: &WatchOptions) -> Result<(Watch, Vec<Event>)> {
+fn begin(options: &WatchOptions) -> Result<(TreeWatch, Vec<Event>)> {
     let node = node_name()?;
     let exists = |path: &[u8]| options.mountpoint.join(OsStr::from_bytes(path)).exists();
     let mut paths = Vec::new();

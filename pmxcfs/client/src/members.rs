@@ -17,7 +17,7 @@ pub struct Members {
     pub cluster: Option<Cluster>,
     /// Configured nodes by name; none on a standalone node, and in local mode.
     #[serde(default)]
-    pub nodelist: BTreeMap<String, Member>,
+    pub nodelist: BTreeMap<String, ListedNode>,
 }
 
 impl Members {
@@ -66,7 +66,7 @@ pub struct Cluster {
 
 /// A node in `.members`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Member {
+pub struct ListedNode {
     /// Node ID.
     pub id: u32,
     /// 1 if the node is online.

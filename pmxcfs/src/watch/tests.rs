@@ -11,7 +11,7 @@ use nix::unistd::getegid;
 use pmxcfs_client::watch::{
     Event,
     Kind::{self, *},
-    SOCKET, Watch, record,
+    SOCKET, TreeWatch, record,
 };
 use pmxcfs_core::dcdb::Backend as _;
 use proptest::prelude::*;
@@ -45,9 +45,9 @@ impl Daemon {
         self.dir.path().join(SOCKET)
     }
 
-    fn watch(&self, paths: &[&str]) -> (Watch, Vec<(Kind, String)>) {
+    fn watch(&self, paths: &[&str]) -> (TreeWatch, Vec<(Kind, String)>) {
         let paths: Vec<_> = paths.iter().map(|it| it.as_bytes().to_vec()).collect();
-        let (watch, present) = Watch::begin(self.socket(), &paths).unwrap();
+        let (watch, present) = TreeWatch::begin(self.socket(), &paths).unwrap();
         (watch, shown(present))
     }
 }
@@ -58,7 +58,7 @@ fn shown(events: Vec<Event>) -> Vec<(Kind, String)> {
 }
 
 #[track_caller]
-fn expect(watch: &mut Watch, wanted: &[(Kind, &str)]) {
+fn expect(watch: &mut TreeWatch, wanted: &[(Kind, &str)]) {
     let found = shown(watch.changes(Some(Duration::from_secs(60))));
     let found: Vec<_> = found.iter().map(|(kind, path)| (*kind, &**path)).collect();
     assert_eq!(found, wanted);

@@ -22,7 +22,7 @@ use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::ssh;
 use crate::host::network::resolve;
-use crate::host::remote::member::{Answer, Member, SharedKey};
+use crate::host::remote::member::{Answer, MemberClient, SharedKey};
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, parallel, pve};
@@ -142,7 +142,7 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
 fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<Offer> {
     let path = "/pvecm/member/corosync.conf";
     let Answer { text, is_quorate } =
-        Member::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
+        MemberClient::reach(host, address, SharedKey::Ring, (&Method::GET, path, &[]))
             .map(|(_, answer)| answer)
             .or_else(|api| {
                 if !host.may_use_ssh() {

@@ -13,7 +13,7 @@ use crate::host::terminal::output::Format;
 
 /// `watch`.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Watch {
+pub(crate) struct WatchArgs {
     /// Command to run after each change (after '--'); its input has the lines, and its environment
     /// PVECM_HEALTH and PVECM_SUMMARY
     #[arg(last = true)]

@@ -6,7 +6,7 @@ use corosync_os::cli::with_both_spellings;
 
 use super::args::{
     Doctor, Expected, JoinInfo, Link, Metrics, Mtunnel, Nextid, Node, QdeviceAction, Quorum, Serve,
-    Show, Status, Token, WaitQuorum, Watch,
+    Show, Status, Token, WaitQuorum, WatchArgs,
 };
 use super::commands::login::Login;
 use crate::change::add::Add;
@@ -168,7 +168,7 @@ pub(crate) enum Command {
     ///
     /// Starts with the current problems, and continues until it is stopped. A new problem is reported after about
     /// a second. One that a boot or a reload also causes briefly is reported after about 30 seconds.
-    Watch(Watch),
+    Watch(WatchArgs),
     /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
     Metrics(Metrics),
     /// Bring a cluster back whose hosts all have other addresses already.

@@ -6,7 +6,7 @@ use super::facts::QDevice;
 use super::{Check, Facts, Finding};
 use crate::cluster::conf::Device;
 use crate::host::corosync::qdevice::{Rejection, is_connected};
-use crate::host::corosync::state::{Member, State, flags, summary};
+use crate::host::corosync::state::{RingMember, State, flags, summary};
 use crate::host::health::Kind;
 
 const CHECK: &str = "qdevice";
@@ -111,11 +111,11 @@ fn certificate(device: &Device, found: &QDevice) -> Option<Finding> {
 fn others(state: &State) -> Vec<Finding> {
     const RUNNING: u32 = flags::DEVICE_REGISTERED | flags::DEVICE_ALIVE;
     let others = state.members.iter().filter(|it| it.id != state.node);
-    let is_silent = |member: &&Member| {
+    let is_silent = |member: &&RingMember| {
         let info = member.info.as_ref();
         info.is_some_and(|info| info.flags & RUNNING != RUNNING)
     };
-    let finding = |member: &Member| {
+    let finding = |member: &RingMember| {
         let what = "its corosync-qdevice does not respond";
         Check::new(CHECK, &member.name).fail(what, "on that node: 'pvecm qdevice repair'")
     };

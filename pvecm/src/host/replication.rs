@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use corosync_os::text::{counted, one_line};
-use pmxcfs_client::members::Member;
+use pmxcfs_client::members::ListedNode;
 use pmxcfs_client::report::{Node, Problem, Problems, Report, RunningGuest};
 use pmxcfs_core::wire::level::OLDEST_RELEASE;
 use serde::Serialize;
@@ -174,7 +174,7 @@ impl Replication {
         let (conflicts, members, marks) = found.flatten().unwrap_or_default();
         report.conflicts = conflicts;
         if report.nodes.is_empty() {
-            let daemon = |(name, member): (String, Member)| Daemon {
+            let daemon = |(name, member): (String, ListedNode)| Daemon {
                 name,
                 id: member.id,
                 mounted: member.online == 1,

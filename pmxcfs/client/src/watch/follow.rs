@@ -46,7 +46,7 @@ type Batch = BTreeMap<Vec<u8>, Option<State>>;
 
 /// A watch on some paths of the tree.
 #[derive(Debug)]
-pub struct Watch {
+pub struct TreeWatch {
     socket: PathBuf,
     request: Vec<u8>,
     connection: Option<Connection>,
@@ -54,7 +54,7 @@ pub struct Watch {
     known: BTreeMap<Vec<u8>, State>,
 }
 
-impl Watch {
+impl TreeWatch {
     /// Begins to watch; also returns what is present.
     ///
     /// # Errors

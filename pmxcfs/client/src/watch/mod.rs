@@ -25,7 +25,7 @@ use std::{
 use anyhow::{Result, anyhow};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-pub use self::follow::{Event, Kind, Watch};
+pub use self::follow::{Event, Kind, TreeWatch};
 use crate::clock;
 
 /// Name of the socket in the run-time directory.
@@ -43,9 +43,9 @@ const BURST_MAX: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If the daemon cannot be reached; the message says what to do.
-pub fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(Watch, Vec<Event>)> {
+pub fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(TreeWatch, Vec<Event>)> {
     let socket = runtime_dir.join(SOCKET);
-    Watch::begin(socket.clone(), paths).map_err(|error| {
+    TreeWatch::begin(socket.clone(), paths).map_err(|error| {
         let advice = match error.kind() {
             ErrorKind::PermissionDenied => "run this as root, or in the group that owns /etc/pve",
             ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
@@ -62,7 +62,7 @@ pub fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(Watch, Vec<Even
 
 /// The last event of each path in the next burst of changes, and the second in which the last has arrived. With a
 /// `timeout`, there may be none.
-pub fn burst(watch: &mut Watch, timeout: Option<Duration>) -> (Vec<Event>, u64) {
+pub fn burst(watch: &mut TreeWatch, timeout: Option<Duration>) -> (Vec<Event>, u64) {
     // A socket takes no timeout of 0.
     let mut events = watch.changes(timeout.map(|it| it.max(Duration::from_millis(1))));
     if events.is_empty() && !watch.is_connected() {

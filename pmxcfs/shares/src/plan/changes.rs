@@ -8,7 +8,7 @@ use similar::TextDiff;
 
 use crate::{
     files::{differences, rules::Rules},
-    source::revision::{Kind, Member, Revision},
+    source::revision::{Kind, Revision, RevisionEntry},
 };
 
 /// After this time, a diff of large files may be longer than necessary.
@@ -74,8 +74,8 @@ impl Change {
 
 fn change(
     path: &Path,
-    old: Option<&Member>,
-    new: Option<&Member>,
+    old: Option<&RevisionEntry>,
+    new: Option<&RevisionEntry>,
     with_diff: bool,
 ) -> Option<Change> {
     let change = match (old, new) {
@@ -88,8 +88,8 @@ fn change(
     let path = shown(path, new.or(old)?.is_directory());
     Some(Change {
         change,
-        before: old.map(Member::attributes),
-        after: new.map(Member::attributes),
+        before: old.map(RevisionEntry::attributes),
+        after: new.map(RevisionEntry::attributes),
         diff: with_diff
             .then(|| diff(&one_line(&path), bytes(old), bytes(new)))
             .flatten(),
@@ -97,7 +97,7 @@ fn change(
     })
 }
 
-fn bytes(member: Option<&Member>) -> &[u8] {
+fn bytes(member: Option<&RevisionEntry>) -> &[u8] {
     let file = member.filter(|member| member.kind == Kind::File);
     file.map_or(&[], |file| &file.data)
 }

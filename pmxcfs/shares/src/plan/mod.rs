@@ -21,7 +21,7 @@ use crate::{
     files::{differences, rules::Rules, walk::is_hidden},
     options::Reason,
     records::survey::{Edit, Finding, How, Inventory},
-    source::revision::{Member, Revision},
+    source::revision::{Revision, RevisionEntry},
 };
 
 /// All that a plan is made of.
@@ -174,7 +174,7 @@ impl Plan {
         fates.extend(holders.into_iter().map(|path| (path, Fate::Keep)));
         for (path, change) in fates {
             let member = facts.new.0.get(path).or(facts.old.0.get(path));
-            let path = changes::shown(path, member.is_some_and(Member::is_directory));
+            let path = changes::shown(path, member.is_some_and(RevisionEntry::is_directory));
             let edit = NodeChange {
                 node: node.to_owned(),
                 path,
@@ -229,7 +229,7 @@ impl Plan {
         for path in differences(&previous.0, &facts.old.0) {
             let [before, old, new] =
                 [previous, facts.old, facts.new].map(|revision| revision.0.get(path));
-            let is_directory = old.or(before).is_some_and(Member::is_directory);
+            let is_directory = old.or(before).is_some_and(RevisionEntry::is_directory);
             let mut states = earlier.iter().map(|revision| revision.0.get(path));
             if !facts.rules.excludes(path, is_directory)
                 && states.any(|state| returns_to(state, old, new))
@@ -245,7 +245,7 @@ impl Plan {
 }
 
 /// Returns nothing if the new files have the path as the node has it.
-fn fate(edit: &Edit, new: Option<&Member>) -> Option<Fate> {
+fn fate(edit: &Edit, new: Option<&RevisionEntry>) -> Option<Fate> {
     let Some(new) = new else {
         return (edit.how == How::Written && edit.content.is_some()).then_some(Fate::Remove);
     };
@@ -264,7 +264,11 @@ fn fate(edit: &Edit, new: Option<&Member>) -> Option<Fate> {
 }
 
 /// Whether the step from `old` to `new` takes a path's content, or its mode and owner, back to an earlier `state`.
-fn returns_to(state: Option<&Member>, old: Option<&Member>, new: Option<&Member>) -> bool {
+fn returns_to(
+    state: Option<&RevisionEntry>,
+    old: Option<&RevisionEntry>,
+    new: Option<&RevisionEntry>,
+) -> bool {
     let [then, before, after] = [state, old, new].map(|it| it.map(|it| (it.kind, &it.data)));
     let has_content_back = then != before && then == after;
     let [then, before, after] =

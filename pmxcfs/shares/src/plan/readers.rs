@@ -4,10 +4,10 @@ use std::path::Path;
 
 use pmxcfs_client::access::readers::{self, Permissions, Shift};
 
-use crate::source::revision::{Kind, Member, Revision};
+use crate::source::revision::{Kind, Revision, RevisionEntry};
 
 /// `old` is what the path was before. The directories above it count as they will be.
-pub(super) fn shift(revision: &Revision, path: &Path, old: &Member) -> Option<Shift> {
+pub(super) fn shift(revision: &Revision, path: &Path, old: &RevisionEntry) -> Option<Shift> {
     let new = revision.0.get(path)?;
     if old.kind != new.kind || new.kind == Kind::Link {
         return None;
@@ -22,7 +22,7 @@ pub(super) fn shift(revision: &Revision, path: &Path, old: &Member) -> Option<Sh
     )
 }
 
-fn permissions(member: &Member) -> Permissions<'_> {
+fn permissions(member: &RevisionEntry) -> Permissions<'_> {
     Permissions {
         mode: member.mode,
         user: &member.user,

@@ -8,7 +8,7 @@ fn revision(members: &[&str]) -> Revision {
     let member = |text: &&str| {
         let words = Vec::from_iter(text.split(' '));
         let (user, group) = words[2].split_once(':').unwrap();
-        let member = Member {
+        let member = RevisionEntry {
             kind: if words.len() > 3 {
                 Kind::File
             } else {

@@ -12,7 +12,7 @@ use pmxcfs_core::memdb::{
 };
 
 use super::{
-    members::{Body, Member, Members, below},
+    members::{ArchiveMember, Body, Members, below},
     stream::{has_schema, invalid},
 };
 use crate::database::DB_FILE;
@@ -52,7 +52,7 @@ pub(super) fn files(members: &Members, root: &[u8], node: Option<&str>) -> io::R
 }
 
 /// Whether a member is a database, or a part of one, that was put next to the files. It has all secrets.
-pub(super) fn is_stray_database(path: &[u8], member: &Member) -> bool {
+pub(super) fn is_stray_database(path: &[u8], member: &ArchiveMember) -> bool {
     let (dir, name) = split(path);
     let name = name.strip_prefix(b".").unwrap_or(name);
     let is_database = member.body.is_file() && name.starts_with(DB_FILE.as_bytes())
@@ -61,7 +61,7 @@ pub(super) fn is_stray_database(path: &[u8], member: &Member) -> bool {
 }
 
 /// The directory of a version control system that a member is, or is in. That has the content of `priv` too.
-pub(super) fn repository<'a>(path: &'a [u8], member: &Member) -> Option<&'a [u8]> {
+pub(super) fn repository<'a>(path: &'a [u8], member: &ArchiveMember) -> Option<&'a [u8]> {
     let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
     let own = (member.body == Body::Directory).then_some(path);
     let mut dirs = slashes.map(|at| &path[..at]).chain(own);
@@ -86,7 +86,7 @@ fn origin(linked: &Members, files: &Members) -> Option<Vec<u8>> {
         let names = files.keys().filter_map(|path| path.strip_prefix(b"nodes/"));
         let nodes: BTreeSet<_> = names.filter_map(|rest| components(rest).next()).collect();
         let twins = |node: &[u8]| {
-            let is_twin = |(path, member): &(&Vec<u8>, &Member)| {
+            let is_twin = |(path, member): &(&Vec<u8>, &ArchiveMember)| {
                 let twin = files.get(&through_links(path, node));
                 member.body != Body::Directory && twin.is_some_and(|it| it.body == member.body)
             };

@@ -112,8 +112,9 @@ impl Access {
     }
 }
 
+/// An entry of a tar or zip archive.
 #[derive(Clone, Debug)]
-pub(super) struct Member {
+pub(super) struct ArchiveMember {
     pub(super) body: Body,
     pub(super) access: Access,
     pub(super) mtime: u32,
@@ -121,7 +122,7 @@ pub(super) struct Member {
     pub(super) is_exported: bool,
 }
 
-pub(super) type Members = BTreeMap<Vec<u8>, Member>;
+pub(super) type Members = BTreeMap<Vec<u8>, ArchiveMember>;
 
 /// The access rules among the files of a tree.
 pub(super) fn rules(files: &Members) -> Rules {
@@ -136,7 +137,7 @@ pub(super) fn rules(files: &Members) -> Rules {
 pub(super) fn below<'a>(
     members: &'a Members,
     dir: &[u8],
-) -> impl Iterator<Item = (&'a Vec<u8>, &'a Member)> {
+) -> impl Iterator<Item = (&'a Vec<u8>, &'a ArchiveMember)> {
     let from = members.range(dir.to_vec()..);
     let alike = from.take_while(move |(path, _)| path.starts_with(dir));
     alike.filter(move |(path, _)| inside(path, dir).is_some())
@@ -323,7 +324,7 @@ impl<'a> Collector<'a> {
         };
         let header = entry.header();
         let group = header.groupname_bytes().unwrap_or_default();
-        let member = Member {
+        let member = ArchiveMember {
             body,
             access: Access::new(header.mode()?, group, header.gid().ok()),
             mtime: u32::try_from(header.mtime()?).unwrap_or(u32::MAX),
@@ -339,7 +340,7 @@ impl<'a> Collector<'a> {
         for name in names.filter_map(|name| name.strip_prefix(b"N")) {
             let path = plain(&join(dir, name))?;
             self.begin(&path, &[])?;
-            self.members.entry(path).or_insert(Member {
+            self.members.entry(path).or_insert(ArchiveMember {
                 body: Body::Omitted,
                 access: Access::default(),
                 mtime: 0,

@@ -16,7 +16,7 @@ use rawzip::{
 };
 
 use super::{
-    members::{Access, Body, Collector, Member, plain},
+    members::{Access, ArchiveMember, Body, Collector, plain},
     stream::{UNPACKED_MAX, invalid},
 };
 use crate::database::error::too_large;
@@ -76,7 +76,7 @@ pub(super) fn read(file: File, collector: &mut Collector<'_>) -> io::Result<()> 
         } else {
             collector.file(&mut content, size, &path)
         };
-        let member = Member {
+        let member = ArchiveMember {
             body: body.map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => damaged(error),
                 _ => error,

@@ -17,7 +17,7 @@ use crate::change::need_root;
 use crate::change::step::Node;
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::{own_program, program, program_line};
-use crate::host::remote::member::{Member, SharedKey};
+use crate::host::remote::member::{MemberClient, SharedKey};
 use crate::host::terminal::output::show_as_is;
 use crate::host::{Host, files, pve};
 
@@ -253,7 +253,7 @@ impl On {
         let (post, path) = (&Method::POST, "/pvecm/member/qdevice");
         let field = |task: &Task| ("task".to_owned(), task.to_string());
         let reach = |task| {
-            Member::reach(
+            MemberClient::reach(
                 host,
                 self.address,
                 SharedKey::Login,

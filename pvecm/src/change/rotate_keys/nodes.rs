@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::network::{API_PORT, PAGE_PORT, resolve};
-use crate::host::remote::member::{Answer, Member, REJECTED, SharedKey};
+use crate::host::remote::member::{Answer, MemberClient, REJECTED, SharedKey};
 use crate::host::{Host, parallel, pve};
 
 const PATH: &str = "/pvecm/member/rotate-keys";
@@ -104,7 +104,7 @@ struct Peer {
     name: String,
     addresses: Vec<IpAddr>,
     /// Its server, once that has proved itself.
-    member: Mutex<Option<Member>>,
+    member: Mutex<Option<MemberClient>>,
 }
 
 impl<'a> Nodes<'a> {
@@ -162,7 +162,7 @@ impl<'a> Nodes<'a> {
 impl Peer {
     fn run(&self, host: &Host, task: Task, input: &str) -> CommandResult<String> {
         let form = form(task, input);
-        let call = |member: Member| {
+        let call = |member: MemberClient| {
             let member = if task.is_quick() {
                 member
             } else {
@@ -177,11 +177,11 @@ impl Peer {
         output_of(&first.or_else(|_| call(self.reach(host)?))?)
     }
 
-    fn reach(&self, host: &Host) -> CommandResult<Member> {
+    fn reach(&self, host: &Host) -> CommandResult<MemberClient> {
         let (form, mut failures) = (form(Task::Inspect, ""), Vec::new());
         let at = |address| {
             let request = (&Method::POST, PATH, &form[..]);
-            let (member, answer) = Member::reach(host, address, SharedKey::Login, request)?;
+            let (member, answer) = MemberClient::reach(host, address, SharedKey::Login, request)?;
             let KeyState { name, .. } = parsed(&output_of(&answer)?)?;
             match name == self.name {
                 true => Ok(member),

@@ -9,7 +9,7 @@ use super::conf;
 use crate::cli::Show;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::corosync::state::{self, Form, Info, Member, State, summary};
+use crate::host::corosync::state::{self, Form, Info, RingMember, State, summary};
 use crate::host::terminal::output::{Format, notice, show, show_as_is};
 
 /// Prints the members.
@@ -42,7 +42,7 @@ pub(crate) fn run(host: &Host, args: Show) -> CommandResult {
 /// All nodes: members in their order, then those that are offline.
 pub(super) fn document(state: &State, nodes: &[Node]) -> Value {
     let known = |id| nodes.iter().find(|node: &&Node| node.id == id);
-    let member = |member: &Member| {
+    let member = |member: &RingMember| {
         let info = member.info.clone().unwrap_or_default();
         json!({
             "node_id": member.id,

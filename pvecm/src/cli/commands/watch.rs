@@ -9,7 +9,7 @@ use pmxcfs_client::watch::run_with_input;
 use serde_json::json;
 
 use crate::change::need_root;
-use crate::cli::Watch;
+use crate::cli::WatchArgs;
 use crate::doctor::monitor::Monitor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::health::{Health, Kind, Problem, UNCHECKED};
@@ -96,7 +96,7 @@ impl Follower {
 }
 
 /// Watches until the process is ended.
-pub(crate) fn run(host: &Host, args: &Watch) -> CommandResult {
+pub(crate) fn run(host: &Host, args: &WatchArgs) -> CommandResult {
     need_root()?;
     let (mut monitor, mut follower) = (Monitor::new(host, false), Follower::default());
     loop {

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corosync_client::status::{Link, Ring, Status};
-use pmxcfs_client::members::{Member as Known, Members};
+use pmxcfs_client::members::{ListedNode, Members};
 
 use super::facts::*;
 use super::gather::version_of;
@@ -61,9 +61,9 @@ fn certificate(node: u32) -> Certificate {
     }
 }
 
-fn known(id: u32) -> (String, Known) {
+fn known(id: u32) -> (String, ListedNode) {
     let ip = format!("10.77.0.{id}").parse().ok();
-    (format!("n{id}"), Known { id, online: 1, ip })
+    (format!("n{id}"), ListedNode { id, online: 1, ip })
 }
 
 fn healthy_ring() -> Messaging {

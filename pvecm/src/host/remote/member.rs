@@ -188,9 +188,9 @@ impl Exchange {
     }
 }
 
-/// A server, and the certificate that it has shown.
+/// A client of another member's API, bound to the certificate that the member has presented.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Member {
+pub(crate) struct MemberClient {
     address: IpAddr,
     port: u16,
     server: Fingerprint,
@@ -206,7 +206,7 @@ fn failed_at(port: u16, error: &CallError) -> CommandError {
     CommandError::failed(format!("port {port}: {error}"))
 }
 
-impl Member {
+impl MemberClient {
     /// Runs a first call on the member at `address`, and returns its answer. The form goes out before the server has
     /// proved anything, so it must hold no secret.
     ///

@@ -11,7 +11,7 @@ use crate::cluster::quorum;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::corosync::ring;
-use crate::host::corosync::state::{self, Member};
+use crate::host::corosync::state::{self, RingMember};
 use crate::host::pve;
 
 /// Queries and changes the running ring.
@@ -123,7 +123,7 @@ impl Ring for ThisMachine {
         let members = state::query()
             .into_iter()
             .flat_map(|(state, _)| state.members);
-        let voting = members.filter(Member::has_device_vote);
+        let voting = members.filter(RingMember::has_device_vote);
         voting.map(|member| member.id).collect()
     }
 

@@ -71,7 +71,7 @@ fn status_matches_quorumtool_with_and_without_quorum() {
         assert_eq!(all["votes"]["flags"], serde_json::json!(["Quorate"]));
         assert_eq!(all["nodes"][2]["name"], "n3");
 
-        let watch = Watch::start(lab.host(1));
+        let watch = LiveStatus::start(lab.host(1));
         daemons.pop().unwrap().stop().unwrap();
         daemons.pop().unwrap().stop().unwrap();
         watch.shows_quorum_go();
@@ -97,9 +97,9 @@ fn status_matches_quorumtool_with_and_without_quorum() {
 }
 
 /// A running `status --watch`.
-struct Watch(Program);
+struct LiveStatus(Program);
 
-impl Watch {
+impl LiveStatus {
     fn start(host: &Host) -> Self {
         let program = lab::daemon::built("pvecm", "PVECM_BIN").unwrap();
         let args = ["status", "--watch"];

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use tar::{Archive, Builder, EntryType, Header};
 
-use super::{Kind, Member, Revision, Salt};
+use super::{Kind, Revision, RevisionEntry, Salt};
 use crate::files::{SIZE_MAX, walk::is_ignored};
 
 /// Each member takes one for its header, and whole ones for its bytes.
@@ -54,7 +54,7 @@ fn header(mut header: Header, kind: EntryType, mode: u32) -> Header {
     header
 }
 
-fn append(archive: &mut Builder<Vec<u8>>, path: &Path, member: &Member) -> io::Result<()> {
+fn append(archive: &mut Builder<Vec<u8>>, path: &Path, member: &RevisionEntry) -> io::Result<()> {
     let kind = match member.kind {
         Kind::Directory => EntryType::Directory,
         Kind::File => EntryType::Regular,
@@ -103,7 +103,7 @@ pub(super) fn unpack(bytes: &[u8]) -> Result<(Revision, Salt)> {
             entry.read_to_end(&mut data)?;
         }
         let header = entry.header();
-        let member = Member {
+        let member = RevisionEntry {
             kind,
             mode: header.mode()?,
             user: header.username()?.unwrap_or_default().to_owned(),
@@ -149,7 +149,7 @@ mod tests {
 
     fn revision(members: &[(&[u8], Kind, &[u8])]) -> Revision {
         let member = |(path, kind, data): &(&[u8], Kind, &[u8])| {
-            let member = Member {
+            let member = RevisionEntry {
                 kind: *kind,
                 mode: 0o640,
                 user: "bind".to_owned(),

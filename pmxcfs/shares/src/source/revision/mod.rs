@@ -39,9 +39,9 @@ pub(crate) enum Kind {
     Link,
 }
 
-/// Users and groups have names here, since their numbers differ from node to node.
+/// A file, directory or link of a revision. Users and groups have names here, since their numbers differ from node to node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct RevisionEntry {
     pub(crate) kind: Kind,
     pub(crate) mode: u32,
     pub(crate) user: String,
@@ -52,7 +52,7 @@ pub(crate) struct Member {
 
 /// By relative path, as in a [`Listing`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Revision(pub(crate) BTreeMap<PathBuf, Member>);
+pub(crate) struct Revision(pub(crate) BTreeMap<PathBuf, RevisionEntry>);
 
 impl Revision {
     pub(crate) fn has_rules(&self) -> bool {
@@ -98,7 +98,7 @@ pub(crate) fn describe_access(mode: u32, user: &str, group: &str) -> String {
     format!("{mode:04o} {user}:{group}")
 }
 
-impl Member {
+impl RevisionEntry {
     pub(crate) fn is_directory(&self) -> bool {
         self.kind == Kind::Directory
     }

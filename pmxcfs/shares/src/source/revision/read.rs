@@ -10,7 +10,7 @@ use nix::unistd::{Group, User};
 use rustix::fs::{FileType, Stat};
 
 use super::{
-    Kind, Member, Revision,
+    Kind, Revision, RevisionEntry,
     archive::{BLOCK, too_large},
     owners::{Owners, ROOT},
 };
@@ -88,8 +88,8 @@ pub(crate) fn read(path: &Path, rules: &Rules) -> Result<Revision> {
     Ok(revision)
 }
 
-fn of_root(kind: Kind, mode: u32) -> Member {
-    Member {
+fn of_root(kind: Kind, mode: u32) -> RevisionEntry {
+    RevisionEntry {
         kind,
         mode,
         user: ROOT.to_owned(),
@@ -109,7 +109,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn member(&mut self, path: &Path, found: &Stat) -> Result<Member> {
+    fn member(&mut self, path: &Path, found: &Stat) -> Result<RevisionEntry> {
         self.count(BLOCK)?;
         let access = Access::of(found);
         let kind = match kind_of(found) {
@@ -117,7 +117,7 @@ impl Reader<'_> {
             FileType::RegularFile => Kind::File,
             FileType::Symlink => {
                 let data = self.top.read_link(path)?.into_os_string().into_vec();
-                return Ok(Member {
+                return Ok(RevisionEntry {
                     data,
                     ..of_root(Kind::Link, access.mode)
                 });
@@ -212,8 +212,8 @@ impl Reader<'_> {
 }
 
 /// In a copy, each directory belongs to root. Fails if that changes what its owner can read.
-fn check_open_to_owner(directory: &Member) -> Result<()> {
-    let Member {
+fn check_open_to_owner(directory: &RevisionEntry) -> Result<()> {
+    let RevisionEntry {
         user, group, mode, ..
     } = directory;
     let [of_owner, of_group, of_others] = [6, 3, 0].map(|shift| mode >> shift & 5);

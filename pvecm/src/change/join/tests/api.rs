@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use super::member::{Answer, Member, PASSWORD, TOKEN, listen, no, ok};
+use super::member::{Answer, FakeMember, PASSWORD, TOKEN, listen, no, ok};
 use super::{cluster_state, plan};
 use crate::cluster::value::Fingerprint;
 use crate::cluster::version::Version;
@@ -53,7 +53,7 @@ fn password() -> Credentials {
 }
 
 fn login(
-    member: &Member,
+    member: &FakeMember,
     credentials: &Credentials,
     person: &FakePrompt,
 ) -> CommandResult<Session<'static>> {
@@ -62,11 +62,11 @@ fn login(
 }
 
 /// A session of root.
-fn session(member: &Member) -> Session<'static> {
+fn session(member: &FakeMember) -> Session<'static> {
     login(member, &password(), &FakePrompt::default()).unwrap()
 }
 
-fn token_session(member: &Member, token: &str) -> Session<'static> {
+fn token_session(member: &FakeMember, token: &str) -> Session<'static> {
     let token = Credentials::Token(Secret::new(token));
     login(member, &token, &FakePrompt::default()).unwrap()
 }
@@ -83,13 +83,13 @@ fn not_admitted(status: &str, body: &str) -> NotAdmitted {
     session(&member).admit(&plan().request).unwrap_err()
 }
 
-fn usual() -> Member {
-    Member::start(|_| None)
+fn usual() -> FakeMember {
+    FakeMember::start(|_| None)
 }
 
 /// A member that has this answer to one request.
-fn answering(line: &'static str, answer: Answer) -> Member {
-    Member::start(move |seen| (seen.line == line).then(|| answer.clone()))
+fn answering(line: &'static str, answer: Answer) -> FakeMember {
+    FakeMember::start(move |seen| (seen.line == line).then(|| answer.clone()))
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn token_session_adds_node() {
 
 #[test]
 fn token_session_works_with_few_permissions() {
-    let member = Member::start(|seen| {
+    let member = FakeMember::start(|seen| {
         let hidden = ["cluster/status", "config/qdevice"];
         let is_hidden = hidden.iter().any(|path| seen.line.ends_with(path));
         is_hidden.then(|| no("403 Permission check failed"))
@@ -176,7 +176,7 @@ fn login_rejects_invalid_credentials() {
     let refusal = |member, token| token_session(member, token).cluster_state().unwrap_err();
     let failure = refusal(&member, "PVEJoinToken=0011:bad");
     assert_error(&failure, 2, "'pvecm token'");
-    let old = Member::start(|_| Some(no("401 the token has expired")));
+    let old = FakeMember::start(|_| Some(no("401 the token has expired")));
     assert_error(&refusal(&old, TOKEN), 2, "expired");
 }
 
@@ -219,7 +219,7 @@ fn unknown_certificate_needs_confirmation() {
 
 #[test]
 fn login_prompts_for_second_factor() {
-    let member = Member::start(|seen| {
+    let member = FakeMember::start(|seen| {
         if !seen.line.ends_with("/access/ticket") {
             return None;
         }
@@ -269,7 +269,7 @@ fn silent_member_can_be_interrupted() {
 
 #[test]
 fn only_a_member_that_knows_it_is_told_to_go_without_its_history() {
-    let of_proxmox_ve = Member::start(|seen| {
+    let of_proxmox_ve = FakeMember::start(|seen| {
         let body = r#"{"errors":{"without-history":"unknown"},"data":null}"#;
         let status = "400 Parameter verification failed.";
         let is_unknown = seen.body.contains("without-history");
@@ -289,7 +289,7 @@ fn only_a_member_that_knows_it_is_told_to_go_without_its_history() {
 
 #[test]
 fn proxmox_member_is_asked_without_probation() {
-    let member = Member::start(|seen| {
+    let member = FakeMember::start(|seen| {
         let body = r#"{"errors":{"probation":"property is not defined in schema and the schema does not allow additional properties"},"data":null}"#;
         let status = "400 Parameter verification failed.";
         let is_unknown = seen.body.contains("probation");
@@ -370,8 +370,8 @@ fn taken_vmid_names_its_owner() {
 #[test]
 fn token_goes_to_the_page_of_a_member_that_ignores_it() {
     let (proxy, page) = (
-        Member::start(|_| Some(no("401 No ticket"))),
-        Member::start(|_| None),
+        FakeMember::start(|_| Some(no("401 No ticket"))),
+        FakeMember::start(|_| None),
     );
     assert!(!token_session(&page, TOKEN).ignores_token());
     assert!(token_session(&proxy, TOKEN).ignores_token());

@@ -36,13 +36,14 @@ impl Seen {
 pub(crate) type Answer = (String, String);
 type Script = dyn Fn(&Seen) -> Option<Answer> + Send + Sync;
 
-pub(crate) struct Member {
+/// An API server that plays the member to join.
+pub(crate) struct FakeMember {
     pub port: u16,
     pub fingerprint: Fingerprint,
     pub seen: Arc<Mutex<Vec<Seen>>>,
 }
 
-impl Member {
+impl FakeMember {
     /// Starts a healthy member; `script` can override its responses.
     pub(crate) fn start(script: impl Fn(&Seen) -> Option<Answer> + Send + Sync + 'static) -> Self {
         let (certificate, key) = self_signed(unix_time());

@@ -46,7 +46,7 @@ pub(crate) struct State {
     /// The votes, as seen by this node.
     pub votes: Votes,
     /// Members of the ring, in Corosync's order.
-    pub members: Vec<Member>,
+    pub members: Vec<RingMember>,
 }
 
 impl State {
@@ -64,7 +64,7 @@ impl State {
     /// Whether another member has the vote of the QDevice.
     pub(crate) fn has_device_vote_elsewhere(&self) -> bool {
         let mut others = self.members.iter().filter(|member| member.id != self.node);
-        others.any(Member::has_device_vote)
+        others.any(RingMember::has_device_vote)
     }
 
     /// Whether this node has the vote of the QDevice.
@@ -91,7 +91,7 @@ pub(crate) struct Votes {
 
 /// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Member {
+pub(crate) struct RingMember {
     /// Node ID.
     pub id: u32,
     /// Its votes and QDevice state; `None` if it has just left.
@@ -102,7 +102,7 @@ pub(crate) struct Member {
     pub address: Result<IpAddr, i32>,
 }
 
-impl Member {
+impl RingMember {
     /// Whether it is known to have the vote of the QDevice.
     pub(crate) fn has_device_vote(&self) -> bool {
         let info = self.info.as_ref();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::{Info, Member, State, flags};
+use super::{Info, RingMember, State, flags};
 use crate::cluster::conf::ClusterConf;
 
 /// Format of node IDs and names.
@@ -182,7 +182,7 @@ pub(super) fn device_state(info: &Info) -> String {
     text.chars().take(9).collect()
 }
 
-fn member_name(member: &Member, form: Form) -> String {
+fn member_name(member: &RingMember, form: Form) -> String {
     match (&member.address, form) {
         (Err(_), _) => String::new(),
         (Ok(address), Form::Status) => address.to_string(),
@@ -193,7 +193,7 @@ fn member_name(member: &Member, form: Form) -> String {
 /// The messages for standard error.
 #[must_use]
 pub(crate) fn complaints(state: &State) -> Vec<String> {
-    let complaint = |member: &Member| {
+    let complaint = |member: &RingMember| {
         let status = member.address.err()?;
         let (id, code) = (member.id, super::query::code(status));
         Some(format!(

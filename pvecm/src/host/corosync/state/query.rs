@@ -12,7 +12,7 @@ use corosync_client::service::{Status, cfg, quorum, votequorum};
 use corosync_client::status::{self, Node};
 
 use super::summary::DOWNS_MANY;
-use super::{Member, State, Votes};
+use super::{RingMember, State, Votes};
 use crate::error::CommandError;
 use crate::host::network::name_of;
 use crate::host::services::{RESTART_MESSAGING, START_MESSAGING};
@@ -165,12 +165,12 @@ impl State {
                 needed: own.quorum,
                 flags: own.flags,
             },
-            members: members.filter_map(node).map(Member::read).collect(),
+            members: members.filter_map(node).map(RingMember::read).collect(),
         })
     }
 }
 
-impl Member {
+impl RingMember {
     fn read(node: &Node) -> Self {
         let address = node.address.unwrap_or(Err(Status::NOT_EXIST));
         let name = node.name.clone().filter(|name| !name.is_empty());

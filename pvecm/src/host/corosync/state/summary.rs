@@ -5,7 +5,7 @@ use corosync_client::status::{Link, Node};
 use corosync_os::text::counted;
 use serde::Serialize;
 
-use super::{Member, State, display_name, expected, flags};
+use super::{RingMember, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
@@ -215,7 +215,7 @@ pub(crate) fn without_device_vote(
     conf: Option<&ClusterConf>,
 ) -> impl Iterator<Item = u32> {
     let has_device = has_device(state, conf);
-    let lacks_vote = move |member: &&Member| {
+    let lacks_vote = move |member: &&RingMember| {
         let info = member.info.as_ref();
         has_device && info.is_some_and(|info| info.flags & flags::DEVICE_CAST_VOTE == 0)
     };

@@ -7,8 +7,8 @@ use super::*;
 use crate::cluster::conf::ClusterConf;
 use crate::test_support::{AssertText as _, conf};
 
-fn member(id: u32, flags: u32) -> Member {
-    Member {
+fn member(id: u32, flags: u32) -> RingMember {
+    RingMember {
         id,
         info: Some(Info {
             votes: 1,

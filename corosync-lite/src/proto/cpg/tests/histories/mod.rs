@@ -1,7 +1,7 @@
 //! Simulates several nodes with partitions, merges, crashes and aborted exchanges: all must see the
 //! same total order.
 
-mod watch;
+mod client_model;
 mod world;
 
 use proptest::prelude::*;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::super::*;
-use super::watch::{WHOLE, Watch, payload};
+use super::client_model::{ClientModel, WHOLE, payload};
 
 const NODES: u32 = 4;
 
@@ -49,7 +49,7 @@ enum Place {
 pub(super) struct World {
     nodes: BTreeMap<u32, Node>,
     rings: Vec<Ring>,
-    clients: BTreeMap<ClientId, Watch>,
+    clients: BTreeMap<ClientId, ClientModel>,
     seen: BTreeMap<(Place, Group), Vec<Event>>,
     /// Whether members received the message at a place.
     got: BTreeMap<Place, bool>,
@@ -291,7 +291,7 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         node.cpg.client_connected(client);
         self.clients
-            .insert(client, Watch::new(id, pid, group.clone()));
+            .insert(client, ClientModel::new(id, pid, group.clone()));
         self.ask_to_join(client, group);
     }
 

@@ -6,7 +6,7 @@ use super::super::*;
 
 /// A client and its view.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct ClientModel {
     pub(super) node: u32,
     pub(super) pid: u32,
     pub(super) group: Group,
@@ -32,7 +32,7 @@ pub(super) fn payload(id: u32) -> Bytes {
     Bytes::copy_from_slice(&id.to_le_bytes())
 }
 
-impl Watch {
+impl ClientModel {
     pub(super) fn new(node: u32, pid: u32, group: Group) -> Self {
         Self {
             node,
