@@ -5,7 +5,7 @@ use std::{cell::Cell, ffi::OsStr, path::Path};
 use anyhow::{Result, ensure};
 use pmxcfs_client::{mount::USUAL, typed_paths::tree_path};
 use pmxcfs_core::memdb::printable;
-use pmxcfs_store::history::{Listed, Origin};
+use pmxcfs_store::history::{ListedVersion, Origin};
 
 use super::{
     file::Versions,
@@ -122,7 +122,7 @@ impl PathHistory {
     /// # Errors
     /// If the history cannot be read, or has nothing to show of the path.
     pub fn changes(&self, most: usize) -> Result<Vec<Change>, HistoryError> {
-        let is_shown = |it: &&Listed| {
+        let is_shown = |it: &&ListedVersion| {
             let path = &it.entry.record.path;
             str::from_utf8(path).is_ok() && !(self.is_secret)(path)
         };

@@ -15,7 +15,7 @@ use pmxcfs_core::{
     memdb::{GuestPath, printable},
     merge::record::Version as Wanted,
 };
-use pmxcfs_store::history::{Event, Kind, Listed, Origin, forget::is_covered};
+use pmxcfs_store::history::{Event, Kind, ListedVersion, Origin, forget::is_covered};
 
 use super::{
     file_plan::FilePlan,
@@ -27,7 +27,7 @@ use crate::diff;
 /// numbers, so repeated numbers get a suffix.
 struct Version<'a> {
     number: String,
-    listed: &'a Listed,
+    listed: &'a ListedVersion,
 }
 
 impl<'a> Version<'a> {
@@ -68,7 +68,7 @@ impl<'a> Versions<'a> {
             .iter()
             .filter(|(other, _)| is_same(other));
         // The record at the new place describes the whole move.
-        let is_moved = |it: &Listed| matches!(&it.entry.record.event, Event::Removed { to: Some(to) } if is_same(to));
+        let is_moved = |it: &ListedVersion| matches!(&it.entry.record.event, Event::Removed { to: Some(to) } if is_same(to));
         let found = lines.flat_map(|(_, line)| &line.listed);
         let mut found: Vec<_> = found.filter(|it| !is_moved(it)).collect();
         found.sort_by_key(|it| it.order());
@@ -108,7 +108,7 @@ impl<'a> Versions<'a> {
 
     /// The versions to list, with their numbers. If the cluster never had the file, this node's local versions
     /// are listed instead.
-    pub(super) fn numbered(&self) -> Vec<(String, &'a Listed)> {
+    pub(super) fn numbered(&self) -> Vec<(String, &'a ListedVersion)> {
         let is_listed = |it: &&Version<'_>| self.past.is_listed(it.listed);
         let has_any = self.versions.iter().any(|it| is_listed(&it));
         let listed = self.versions.iter().filter(|it| !has_any || is_listed(it));
@@ -116,7 +116,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Drops some versions, and returns their numbers. The others keep theirs.
-    pub(super) fn withhold(&mut self, is_withheld: impl Fn(&Listed) -> bool) -> Vec<String> {
+    pub(super) fn withhold(&mut self, is_withheld: impl Fn(&ListedVersion) -> bool) -> Vec<String> {
         let dropped = self.versions.extract_if(.., |it| is_withheld(it.listed));
         dropped.map(|it| it.number).collect()
     }
@@ -128,7 +128,7 @@ impl<'a> Versions<'a> {
     }
 
     pub(super) fn list(&self) -> Table {
-        let row = |(number, it): (String, &Listed)| {
+        let row = |(number, it): (String, &ListedVersion)| {
             let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);
             self.past.row(number, it, place, it.is_current)
         };
@@ -234,10 +234,12 @@ impl<'a> Versions<'a> {
     }
 
     /// The access rules at the moment when a version was replaced or deleted.
-    fn last_rules_of(&self, version: &Listed) -> &'a [u8] {
-        let is_akin = |it: &&Listed| [Origin::Own, version.origin].contains(&it.origin);
+    fn last_rules_of(&self, version: &ListedVersion) -> &'a [u8] {
+        let is_akin = |it: &&ListedVersion| [Origin::Own, version.origin].contains(&it.origin);
         let orders = self.versions.iter().map(|it| it.listed).filter(is_akin);
-        let end = orders.map(Listed::order).find(|it| *it > version.order());
+        let end = orders
+            .map(ListedVersion::order)
+            .find(|it| *it > version.order());
         let line = self.past.timeline.lines.get(RULES.as_bytes());
         let rules = line.into_iter().flat_map(|it| &it.listed).filter(is_akin);
         let earlier = rules.filter(|it| end.is_none_or(|end| it.order() < end));

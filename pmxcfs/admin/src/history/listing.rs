@@ -4,7 +4,7 @@ use std::ptr;
 
 use anyhow::Result;
 use pmxcfs_core::{memdb::split, merge::paths::is_status};
-use pmxcfs_store::history::{Event, Kind, Line, Listed, Origin, Record};
+use pmxcfs_store::history::{Event, Kind, ListedVersion, Origin, PathHistory, Record};
 
 use super::{
     file::Versions,
@@ -22,10 +22,10 @@ const ENDS: usize = 3;
 
 /// Whether a file has only ever been an editor's temporary file. The name alone does not prove that: the program that
 /// wrote the file must also have removed it.
-pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
+pub(super) fn is_of_editor(path: &[u8], line: &PathHistory) -> bool {
     let name = split(path).1;
     let is_swap = name.starts_with(b".") && (name.ends_with(b".swp") || name.ends_with(b".swx"));
-    let is_cleaned_up = |life: &[Listed]| {
+    let is_cleaned_up = |life: &[ListedVersion]| {
         let Some(removal) = life.last().filter(|it| is_removal(it)) else {
             return false;
         };
@@ -43,13 +43,13 @@ pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
         && line.listed.split_inclusive(is_removal).all(is_cleaned_up)
 }
 
-fn is_removal(it: &Listed) -> bool {
+fn is_removal(it: &ListedVersion) -> bool {
     it.entry.is_removal()
 }
 
 /// Whether a record is that of a temporary file which was renamed at once. Its writer leaves such a file out,
 /// but another node may record it, without an author.
-pub(super) fn is_temporary(line: &Line, record: &Record) -> bool {
+pub(super) fn is_temporary(line: &PathHistory, record: &Record) -> bool {
     let at = line
         .listed
         .partition_point(|it| it.origin != Origin::Own || it.entry.record.version < record.version);
@@ -66,12 +66,12 @@ pub(super) fn is_temporary(line: &Line, record: &Record) -> bool {
 }
 
 /// The changes in a directory, oldest first, without those that happen all the time or in passing.
-pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
+pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a ListedVersion> {
     let lines = past
         .below(dir)
         .filter(|(path, line)| !is_of_editor(path, line));
     // A move is listed at its new place.
-    let is_shown = |it: &&Listed| match &it.entry.record.event {
+    let is_shown = |it: &&ListedVersion| match &it.entry.record.event {
         _ if it.entry.is_erased() => false,
         // Status files are hidden, except for the removal of one that a restore brings back. Users undo from the first
         // change that is shown, which must not be later than that removal.
@@ -95,13 +95,13 @@ pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
     changes
 }
 
-fn row(past: &Past, it: &Listed) -> Row {
+fn row(past: &Past, it: &ListedVersion) -> Row {
     let record = &it.entry.record;
     past.row(record.version.to_string(), it, Some(&record.path), false)
 }
 
 /// A change for programs, with the version number that it has in the list of its file.
-pub(super) fn change(past: &Past, it: &Listed) -> Change {
+pub(super) fn change(past: &Past, it: &ListedVersion) -> Change {
     let record = &it.entry.record;
     let line = past.timeline.lines.get(&record.path);
     let mut twins = line.into_iter().flat_map(|line| &line.listed);
@@ -134,12 +134,12 @@ fn hole(past: &Past, dir: &[u8], first: u64) -> Option<(u64, u64)> {
 }
 
 /// The end of a list that reading further back would not change.
-pub(super) fn final_part<'a, 'b>(changes: &'b [&'a Listed]) -> &'b [&'a Listed] {
+pub(super) fn final_part<'a, 'b>(changes: &'b [&'a ListedVersion]) -> &'b [&'a ListedVersion] {
     let other = changes.iter().rposition(|it| it.origin != Origin::Own);
     &changes[other.map_or(0, |at| at + 1)..]
 }
 
-fn is_same_run(one: &&Listed, next: &&Listed) -> bool {
+fn is_same_run(one: &&ListedVersion, next: &&ListedVersion) -> bool {
     let is_alike = is_removal(one) == is_removal(next);
     let (one, next) = (&one.entry.record, &next.entry.record);
     is_alike
@@ -158,7 +158,7 @@ pub(super) fn read_runs(reader: &Reader) -> Result<Past> {
 }
 
 /// The last runs of changes, oldest first.
-pub(super) fn runs(past: &Past) -> Vec<Vec<&Listed>> {
+pub(super) fn runs(past: &Past) -> Vec<Vec<&ListedVersion>> {
     let changes = changes(past, b"");
     let runs = changes.chunk_by(is_same_run);
     let mut runs: Vec<_> = runs.rev().take(RUNS).map(<[_]>::to_vec).collect();

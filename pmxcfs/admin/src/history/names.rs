@@ -7,7 +7,7 @@ use pmxcfs_core::{
     memdb::{Tree, printable},
     merge::paths::CONF,
 };
-use pmxcfs_store::history::{Listed, Origin, Timeline};
+use pmxcfs_store::history::{ListedVersion, Origin, Timeline};
 
 pub(super) struct Names {
     /// The nodes in each version of `corosync.conf`, oldest first.
@@ -26,7 +26,7 @@ impl Names {
             .get(CONF)
             .into_iter()
             .flat_map(|line| &line.listed);
-        let conf = |it: &Listed| {
+        let conf = |it: &ListedVersion| {
             let record = &it.entry.record;
             Some((record.version, nodes_in(record.event.content()?)))
         };
@@ -59,7 +59,7 @@ impl Names {
     }
 
     /// The name of the node that made a change, or its ID if the history does not show the name.
-    pub(super) fn of_writer(&self, listed: &Listed) -> String {
+    pub(super) fn of_writer(&self, listed: &ListedVersion) -> String {
         let (node, version) = (listed.entry.record.node, listed.entry.record.version);
         if node == 0 {
             return self.alone.clone();

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, ops::Bound};
 use bytes::Bytes;
 use nix::unistd::{Uid, User};
 use pmxcfs_core::memdb::{Tree, printable};
-use pmxcfs_store::history::{Event, Kind, Line, Listed, Origin, Timeline};
+use pmxcfs_store::history::{Event, Kind, ListedVersion, Origin, PathHistory, Timeline};
 use serde::Serialize;
 
 use super::names::Names;
@@ -88,7 +88,7 @@ impl Past {
     }
 
     /// The lines of a directory and of all that was in it.
-    pub(super) fn below(&self, dir: &[u8]) -> impl Iterator<Item = (&Bytes, &Line)> {
+    pub(super) fn below(&self, dir: &[u8]) -> impl Iterator<Item = (&Bytes, &PathHistory)> {
         let start = match dir {
             [] => Vec::new(),
             dir => [dir, b"/"].concat(),
@@ -98,12 +98,12 @@ impl Past {
         lines.take_while(move |(path, _)| path.starts_with(&start))
     }
 
-    pub(super) fn is_listed(&self, it: &Listed) -> bool {
+    pub(super) fn is_listed(&self, it: &ListedVersion) -> bool {
         self.lists_all || it.origin != Origin::Local
     }
 
     /// A line of a list, for programs.
-    pub(super) fn change(&self, number: String, it: &Listed) -> Change {
+    pub(super) fn change(&self, number: String, it: &ListedVersion) -> Change {
         let (entry, record) = (&it.entry, &it.entry.record);
         let size = record.event.content().filter(|_| !entry.is_directory());
         let [version, _, node, shown, command, _, note] = self.row(number, it, None, it.is_current);
@@ -129,7 +129,7 @@ impl Past {
     pub(super) fn row(
         &self,
         number: String,
-        listed: &Listed,
+        listed: &ListedVersion,
         path: Option<&[u8]>,
         is_current: bool,
     ) -> Row {

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use jiff::{Timestamp, tz::TimeZone};
 use pmxcfs_client::clock;
 use pmxcfs_core::memdb::GuestPath;
-use pmxcfs_store::history::{Kind, Origin, Unplaced, forget::is_covered};
+use pmxcfs_store::history::{Kind, Origin, UnresolvedTime, forget::is_covered};
 
 use super::{
     listing::{is_of_editor, is_temporary},
@@ -52,35 +52,37 @@ pub(super) fn find(reader: &Reader, path: &[u8], to: Moment<'_>) -> Result<(Past
     match at(&past, path, time) {
         Ok(version) if past.since == 0 && past.is_whole => Ok((past, version)),
         Ok(version) => Ok((since(version)?, version)),
-        Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {}", earlier()),
-        Err(Unplaced::TooEarly(Some(first))) => bail!(
+        Err(UnresolvedTime::TooEarly(None)) => {
+            bail!("there is no history of this tree; {}", earlier())
+        }
+        Err(UnresolvedTime::TooEarly(Some(first))) => bail!(
             "the history of this tree begins at {}, after {shown}; \
              name a version with --before, {}",
             utc(first),
             earlier()
         ),
-        Err(Unplaced::InHole(since, until)) => bail!(
+        Err(UnresolvedTime::InHole(since, until)) => bail!(
             "the history lacks the changes around {shown}, \
              between versions {since} and {until}; {}",
             reader.elsewhere(since, until)
         ),
-        Err(Unplaced::Disputed(first, last)) => bail!(
+        Err(UnresolvedTime::Disputed(first, last)) => bail!(
             "the clocks disagree on which of the versions from {first} to {last} came before {shown}; \
              choose one in 'pmxcfs history', and name it with --before"
         ),
-        Err(Unplaced::Replaced) => bail!("at {shown} there was {REPLACED}"),
+        Err(UnresolvedTime::Replaced) => bail!("at {shown} there was {REPLACED}"),
     }
 }
 
 /// The version at `time`. A disputed time does not matter if the restore would not undo that change. So after a dispute
 /// this tries again with the changes that any restore could undo, and then with those in `path`. It narrows step by
 /// step, because more known times rule out more holes of the history.
-fn at(past: &Past, path: &[u8], time: u32) -> Result<u64, Unplaced> {
+fn at(past: &Past, path: &[u8], time: u32) -> Result<u64, UnresolvedTime> {
     let mut found = past.timeline.version_at(time);
     for scope in [&[], path] {
-        if let Err(Unplaced::Disputed(..)) = found {
+        if let Err(UnresolvedTime::Disputed(..)) = found {
             match past.timeline.version_by(time, &changes(past, scope)) {
-                Err(Unplaced::InHole(..)) => {}
+                Err(UnresolvedTime::InHole(..)) => {}
                 better => found = better,
             }
         }

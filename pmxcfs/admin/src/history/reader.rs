@@ -18,7 +18,7 @@ use pmxcfs_core::{
 };
 use pmxcfs_store::{
     database::Outline,
-    history::{self, Changes, Log, Present, Timeline, TreeMark, forget::is_covered},
+    history::{self, Changes, CurrentTree, Log, Timeline, TreeChecksum, forget::is_covered},
 };
 
 use super::{file::directory_error, names::nodes_in, past::Past};
@@ -38,7 +38,7 @@ enum Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    fn changes(self, tree: &'a dyn Present) -> Changes<'a> {
+    fn changes(self, tree: &'a dyn CurrentTree) -> Changes<'a> {
         match self {
             Self::Nothing => Changes::None,
             Self::Last(dir, count) => Changes::Last(dir, count, tree),
@@ -53,7 +53,7 @@ pub(super) struct Reader {
     outline: Option<Outline>,
     /// The whole tree. With an outline, it is read only when a question needs it.
     whole: OnceCell<Tree>,
-    mark: OnceCell<TreeMark>,
+    mark: OnceCell<TreeChecksum>,
     /// The version of the tree when this was opened.
     pub(super) version: u64,
     /// Whether lists have the versions that are not the cluster's.
@@ -269,7 +269,7 @@ impl Reader {
             let log = self.log(paths, changes)?;
             let timeline = match changes {
                 Changes::Last(..) => {
-                    let mark = *self.mark.get_or_init(|| TreeMark::of(tree));
+                    let mark = *self.mark.get_or_init(|| TreeChecksum::of(tree));
                     Timeline::of_recent(&log, tree, mark, self.node_id())
                 }
                 _ => Timeline::of_node(&log, tree, self.node_id()),

@@ -1,6 +1,6 @@
 //! Finds the changes that have removed a directory.
 
-use pmxcfs_store::history::{Event, Kind, Listed, Origin};
+use pmxcfs_store::history::{Event, Kind, ListedVersion, Origin};
 
 /// The removals of one command lie at most so many seconds apart.
 const PAUSE_MAX: u32 = 10;
@@ -10,7 +10,10 @@ const PAUSE_MAX: u32 = 10;
 /// If one command has removed the directory with its files, what was deleted earlier stays deleted. Otherwise it was
 /// emptied first, which can take any time, so all deletions since its last other change count; and if its last file was
 /// moved out, the moves too. The command `stepwise` removes only one entry at a time, however quickly.
-pub(super) fn removals<'a, 'b>(changes: &'b [&'a Listed], stepwise: &[u8]) -> &'b [&'a Listed] {
+pub(super) fn removals<'a, 'b>(
+    changes: &'b [&'a ListedVersion],
+    stepwise: &[u8],
+) -> &'b [&'a ListedVersion] {
     let last = |with_moves: bool| {
         let other = changes.iter().rposition(|it| {
             let is_removal = matches!(&it.entry.record.event, Event::Removed { to } if with_moves || to.is_none());
@@ -22,7 +25,7 @@ pub(super) fn removals<'a, 'b>(changes: &'b [&'a Listed], stepwise: &[u8]) -> &'
     if !all.is_empty() && all.iter().all(|it| it.entry.is_directory()) {
         return last(true);
     }
-    let is_close = |one: &&Listed, next: &&Listed| {
+    let is_close = |one: &&ListedVersion, next: &&ListedVersion| {
         one.entry.record.time.abs_diff(next.entry.record.time) <= PAUSE_MAX
     };
     let run = all.chunk_by(is_close).next_back().unwrap_or_default();

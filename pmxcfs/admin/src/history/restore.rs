@@ -156,9 +156,9 @@ pub fn plan_rewind(request: Rewind<'_>) -> Result<RewindPlan<'_>> {
             printable(it)
         )
     }));
-    let doubt = past.timeline.doubt(version);
-    let doubt = doubt.filter(|_| past.is_directory(path));
-    let shortfall = shortfall(reader, doubt, then.unknown.len(), version);
+    let unknown_range = past.timeline.unknown_range(version);
+    let unknown_range = unknown_range.filter(|_| past.is_directory(path));
+    let shortfall = shortfall(reader, unknown_range, then.unknown.len(), version);
     plan.is_partial = shortfall.is_some();
     let undo = ShellCommand::new("pmxcfs history restore").arg(mount.at(path));
     let next = past.tree.root().version + 1;
@@ -175,15 +175,15 @@ pub fn plan_rewind(request: Rewind<'_>) -> Result<RewindPlan<'_>> {
     })
 }
 
-/// Why `version` cannot be restored in full. `doubt`: the versions between which the history lacks changes. `unknown`:
+/// Why `version` cannot be restored in full. `unknown_range`: the versions between which the history lacks changes. `unknown`:
 /// the number of files whose state in that version is unknown.
 fn shortfall(
     reader: &Reader,
-    doubt: Option<(u64, u64)>,
+    unknown_range: Option<(u64, u64)>,
     unknown: usize,
     version: u64,
 ) -> Option<String> {
-    match doubt.map(|(since, until)| (since, until, reader.elsewhere(since, until))) {
+    match unknown_range.map(|(since, until)| (since, until, reader.elsewhere(since, until))) {
         Some((0, start, advice)) => Some(format!(
             "files may be missing: the history begins with version {start}; {advice}"
         )),
@@ -263,7 +263,7 @@ impl<'a> Then<'a> {
                     Version::File(record.event.content().cloned().unwrap_or_default())
                 }
                 // A required status file changes all the time, so any version of it will do.
-                (_, None) if is_needed(path) && timeline.doubt(version).is_none() => {
+                (_, None) if is_needed(path) && timeline.unknown_range(version).is_none() => {
                     Version::File(line.last_content().cloned().unwrap_or_default())
                 }
                 // Today's would vouch for the keys of that time.

@@ -14,7 +14,7 @@ use pmxcfs_core::{
     memdb::{inside, split},
 };
 use pmxcfs_store::history::{
-    Event, Kind, Line, Listed,
+    Event, Kind, ListedVersion, PathHistory,
     forget::{is_covered, original},
 };
 
@@ -26,14 +26,14 @@ pub(super) type IsSecret<'a> = &'a dyn Fn(&[u8]) -> bool;
 /// A file that leaves its name.
 struct Departure {
     name: Bytes,
-    at: Listed,
+    at: ListedVersion,
     /// Its new name.
     to: Option<Bytes>,
     content: Option<Bytes>,
 }
 
 /// The last withheld change of each name.
-pub(super) struct Withheld(BTreeMap<Vec<u8>, Listed>);
+pub(super) struct Withheld(BTreeMap<Vec<u8>, ListedVersion>);
 
 impl Withheld {
     /// For the versions that `past` has of the file or directory `scope`.
@@ -61,7 +61,7 @@ impl Withheld {
         Ok(Self(ends))
     }
 
-    pub(super) fn has(&self, it: &Listed) -> bool {
+    pub(super) fn has(&self, it: &ListedVersion) -> bool {
         let path = &it.entry.record.path;
         let names = original(path).into_iter().chain([path.to_vec()]);
         let mut ends = names.filter_map(|name| self.0.get(&name));
@@ -100,7 +100,7 @@ fn trace(
     Ok(all)
 }
 
-fn departures(name: &Bytes, line: &Line) -> Vec<Departure> {
+fn departures(name: &Bytes, line: &PathHistory) -> Vec<Departure> {
     let (mut found, mut content) = (Vec::new(), None);
     for it in &line.listed {
         match &it.entry.record.event {

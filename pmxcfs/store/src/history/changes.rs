@@ -9,28 +9,29 @@ use pmxcfs_core::{
     memdb::{Change, Tree, TreeEntry},
 };
 
-use super::edge::{Mark, path_in, weight};
+use super::edge::{Checksum, entry_hash, path_in};
 
-/// A change that was published.
+/// A published change, with its author and the time at which this node saw it.
 #[derive(Clone, Debug)]
-pub(super) struct Made {
+pub(super) struct SeenChange {
     pub(super) change: Change,
     pub(super) author: Option<Author>,
     /// When, by the clock of this node.
     pub(super) seen: u32,
 }
 
-/// Two published trees. Shares their content.
+/// A step from one published tree to the next. The trees are shared, not copied.
 #[derive(Clone, Debug)]
 pub(super) struct Published {
     pub(super) old: Arc<Tree>,
     pub(super) new: Arc<Tree>,
-    pub(super) between: Between,
+    pub(super) between: Transition,
 }
 
+/// What is known about the changes between two published trees.
 #[derive(Clone, Debug)]
-pub(super) enum Between {
-    Changes(Vec<Made>),
+pub(super) enum Transition {
+    Changes(Vec<SeenChange>),
     /// More changes than the queue holds.
     TooMany,
     /// The new tree is that of another node.
@@ -47,7 +48,7 @@ pub(super) struct FileChange {
     pub(super) moved: Option<Bytes>,
 }
 
-/// Makes a change in a tree. Returns the paths that differ, removed ones last.
+/// Applies a change to a tree. Returns the paths that differ, removed ones last.
 pub(super) fn redo(tree: &mut Tree, change: &Change) -> Vec<FileChange> {
     let written = change.upsert.as_ref();
     let old = change.delete.into_iter().chain(written.map(|it| it.inode));
@@ -86,16 +87,17 @@ pub(super) fn difference(old: &Tree, new: &Tree) -> Vec<FileChange> {
     by_path(before, after)
 }
 
-/// The mark of a tree after these changes.
-pub(super) fn advance(mark: Mark, changes: &[FileChange]) -> Mark {
-    changes.iter().fold(mark, |mark, change| {
-        let weigh = |it: &Option<_>| it.as_deref().map_or(0, |it| weight(&change.path, it));
-        mark.wrapping_sub(weigh(&change.before))
+/// The checksum of a tree after these changes.
+pub(super) fn advance(checksum: Checksum, changes: &[FileChange]) -> Checksum {
+    changes.iter().fold(checksum, |checksum, change| {
+        let weigh = |it: &Option<_>| it.as_deref().map_or(0, |it| entry_hash(&change.path, it));
+        checksum
+            .wrapping_sub(weigh(&change.before))
             .wrapping_add(weigh(&change.after))
     })
 }
 
-/// Whether changes in a cluster can have made the new tree of the old one.
+/// Whether the new tree can descend from the old one through changes in a cluster.
 pub(super) fn descends(old: &Tree, new: &Tree) -> bool {
     let version = old.root().version;
     let mut older = new.entries().values().filter(|it| it.version <= version);

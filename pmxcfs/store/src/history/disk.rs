@@ -6,25 +6,26 @@ use corosync_os::memory::Peak;
 use pmxcfs_core::memdb::Tree;
 
 use super::{
-    attempt,
     changes::Published,
-    covered::Covered,
-    edge::{Edge, Log, Reach},
+    coverage::Covered,
+    edge::{Edge, EdgeKind, Log},
     excerpt::{self, Changes},
-    exchange::{Catalog, EdgeStore, Room, Window},
+    exchange::{Capacity, Catalog, EdgeStore, Window},
     extent::{Compared, Extent},
     forget::{self, Eraser, Request, Subject},
     index::{self, Index},
-    recorder::{Recorder, Round},
+    log_failure,
+    maintenance::{self, Backlog, SavedState},
+    recorder::{Batch, Recorder},
     segments::{self, BATCH, Limits, Segments},
-    upkeep::{self, Backlog, Memo},
 };
 
-/// The exchange reads about so many bytes of the log at once, or fewer under a low size limit.
+/// The number of bytes that the exchange reads from the log at once; fewer under a low size limit.
 const PART_MAX: u64 = 1 << 20;
-/// If a fetch brings more edges, they are indexed at once. Until then, every reader also reads the edges that they meet.
+/// If a fetch brings more edges, they are indexed at once. Until then, every reader also loads their neighbours.
 const FETCHED_MAX: usize = 32;
 
+/// This node's log on disk, with its recorder and the state of its maintenance.
 pub(super) struct Disk {
     dir: PathBuf,
     limits: Limits,
@@ -37,14 +38,14 @@ pub(super) struct Disk {
     end: Option<u64>,
     /// The time of day, which the caller keeps up to date.
     pub(super) now: u32,
-    /// When the keeper's period began, and the bytes of the log that had been written by then.
+    /// When the selector's period began, and the bytes of the log that had been written by then.
     period: (u32, u64),
-    memo: Memo,
+    memo: SavedState,
     /// The segments that this daemon has seen and not deleted.
     expected: Vec<u64>,
-    /// Whether a segment was closed or rewritten since the last upkeep.
+    /// Whether a segment was closed or rewritten since the last maintenance.
     is_changed: bool,
-    /// How often the index was removed since it was last complete, because the tree has another past.
+    /// How often the index was removed since it was last complete, because the tree's ancestry has changed.
     rebuilds: u32,
     /// Whether this node has missed changes since its last fetch.
     has_missed: bool,
@@ -63,7 +64,7 @@ impl Disk {
             end: None,
             now,
             period: (now, 0),
-            memo: Memo::default(),
+            memo: SavedState::default(),
             expected: Vec::new(),
             is_changed: true,
             rebuilds: 0,
@@ -72,27 +73,27 @@ impl Disk {
         }
     }
 
-    /// `None` if the log cannot be read.
+    /// An excerpt of the log; `None` if it cannot be read.
     pub(super) fn read(&self, changes: Changes<'_>) -> Option<Log> {
         let log = readable(excerpt::read(&self.dir, &[], changes))?;
         self.loaded.observe(log.size());
         Some(log)
     }
 
-    /// What the exchange needs of the last of these versions.
+    /// The excerpt that the exchange needs for the newest of these versions.
     pub(super) fn read_part(&self, (first, last): Window) -> Option<Log> {
         let most = PART_MAX.min(self.limits.step() / 2);
         self.read(Changes::Offered { first, last, most })
     }
 
-    /// What [`Disk::begin`] needs of the log. If that cannot be read, recording begins with a state of unknown origin.
+    /// The end of the log, for [`Disk::begin`]. If that cannot be read, recording begins with a state of unknown origin.
     pub(super) fn read_end(&self) -> Log {
         readable(segments::read_end(&self.dir)).unwrap_or_default()
     }
 
     /// Segments that cannot be listed count as deleted, so that nothing relies on them.
     fn numbers(&self) -> Vec<u64> {
-        attempt("list the log", segments::numbers(&self.dir)).unwrap_or_default()
+        log_failure("list the log", segments::numbers(&self.dir)).unwrap_or_default()
     }
 
     /// Continues the log with the tree that the daemon starts with.
@@ -103,17 +104,18 @@ impl Disk {
         let recorder = Recorder::new(&log, Arc::clone(tree), self.now);
         self.last = log
             .tip()
-            .filter(|tip| tip.after == recorder.mark)
+            .filter(|tip| tip.after == recorder.checksum)
             .map(end_of);
         self.end = self.last.as_ref().map(|edge| edge.version);
         self.recorder = Some(recorder);
         self.expected = self.numbers();
         let limits = [self.limits.size, self.limits.age];
         // A higher limit has room for edges that earlier comparisons have left out.
-        let is_raised = |memo: &Memo| limits[0] > memo.limits[0] || limits[1] > memo.limits[1];
-        self.memo = match Memo::read(&self.dir).filter(|memo| !is_raised(memo)) {
+        let is_raised =
+            |memo: &SavedState| limits[0] > memo.limits[0] || limits[1] > memo.limits[1];
+        self.memo = match SavedState::read(&self.dir).filter(|memo| !is_raised(memo)) {
             Some(memo) if memo.limits == limits => memo,
-            earlier => Memo {
+            earlier => SavedState {
                 limits,
                 pruned: self.expected.first().copied().unwrap_or(self.now.into()),
                 size: 0,
@@ -126,7 +128,7 @@ impl Disk {
     }
 
     /// Records published trees; `steady` is for measuring ages. Returns their edges, and whether those were written.
-    pub(super) fn record(&mut self, steps: Vec<Published>, steady: u64) -> (Round, io::Result<()>) {
+    pub(super) fn record(&mut self, steps: Vec<Published>, steady: u64) -> (Batch, io::Result<()>) {
         let (time, written) = (
             self.now.abs_diff(self.period.0),
             self.segments.written.saturating_sub(self.period.1),
@@ -135,17 +137,17 @@ impl Disk {
             self.begin_period();
         }
         let Some(recorder) = &mut self.recorder else {
-            return (Round::default(), Ok(()));
+            return (Batch::default(), Ok(()));
         };
         for step in steps {
             recorder.follow(step, steady, self.now);
         }
-        let round = recorder.take_round();
-        let written = self.write(&round);
-        (round, written)
+        let batch = recorder.take_batch();
+        let written = self.write(&batch);
+        (batch, written)
     }
 
-    /// The versions of the tree that the last edge stands for.
+    /// The versions in which the tree had the state of the last edge.
     pub(super) fn covered(&self) -> Option<Covered> {
         Some(self.end?..=self.recorder.as_ref()?.tree.root().version)
     }
@@ -153,27 +155,27 @@ impl Disk {
     fn begin_period(&mut self) {
         self.period = (self.now, self.segments.written);
         if let Some(recorder) = &mut self.recorder {
-            recorder.keeper.begin_period();
+            recorder.selector.begin_period();
         }
     }
 
-    fn write(&mut self, round: &Round) -> io::Result<()> {
-        let Some(end) = round.open.as_ref().or(round.edges.last()) else {
+    fn write(&mut self, batch: &Batch) -> io::Result<()> {
+        let Some(end) = batch.open.as_ref().or(batch.edges.last()) else {
             return Ok(());
         };
         self.segments.reopen();
         let mut open = Vec::new();
-        round.open.iter().for_each(|edge| edge.encode(&mut open));
-        let written = self.append(round.edges.iter().chain(&round.open));
+        batch.open.iter().for_each(|edge| edge.encode(&mut open));
+        let written = self.append(batch.edges.iter().chain(&batch.open));
         let written = written.and_then(|()| self.segments.flush_open(open.len() as u64));
-        let is_other_tree = round.edges.iter().any(|edge| edge.reach == Reach::Start);
-        self.has_missed |= is_other_tree || round.edges.iter().any(Edge::is_bridge);
+        let is_other_tree = batch.edges.iter().any(|edge| edge.kind == EdgeKind::Start);
+        self.has_missed |= is_other_tree || batch.edges.iter().any(Edge::is_bridge);
         if is_other_tree {
             self.forget_comparisons();
         }
         self.end = written.is_ok().then_some(end.version);
         if written.is_ok() {
-            self.last = round.edges.last().map(end_of).or(self.last.take());
+            self.last = batch.edges.last().map(end_of).or(self.last.take());
         } else if let Some(recorder) = &mut self.recorder {
             self.last.take_if(|_| is_other_tree);
             recorder.resume(self.last.as_ref(), self.now);
@@ -191,42 +193,42 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends the open edge, so that all that the log has stays in it.
+    /// Closes the open edge, so that it is no longer overwritten.
     fn close(&mut self) {
-        if let Some(round) = self.recorder.as_mut().map(Recorder::close) {
+        if let Some(batch) = self.recorder.as_mut().map(Recorder::close) {
             // If it fails, the next edge says that changes are missing.
-            attempt("close the last edge", self.write(&round));
+            log_failure("close the last edge", self.write(&batch));
         }
     }
 
-    /// Has the next edge go into a new segment.
+    /// Closes the last segment; the next edge starts a new one.
     fn seal(&mut self) -> io::Result<()> {
         self.close();
         self.is_changed = true;
         self.segments.seal(self.now.into())
     }
 
-    /// Has the index cover all that the log has now. If that has changed the tree's past, readers need more of the log, or
+    /// Schedules the whole log for indexing. If the tree's ancestry has changed, readers load more of the log, or
     /// all of it, until then.
     fn update_index(&mut self) {
         if index::exists(&self.dir) {
             // If it fails, the next segment is indexed all the same.
-            attempt("close the last segment", self.seal());
+            log_failure("close the last segment", self.seal());
         }
     }
 
-    /// The next fetch compares the whole log.
+    /// Makes the next fetch compare the whole log.
     fn forget_comparisons(&mut self) {
         if !std::mem::take(&mut self.memo.compared).is_empty() {
-            self.save_memo();
+            self.save_state();
         }
     }
 
-    fn save_memo(&self) {
-        attempt("write to the index", self.memo.write(&self.dir));
+    fn save_state(&self) {
+        log_failure("write to the index", self.memo.write(&self.dir));
     }
 
-    /// Users may delete segments at any time.
+    /// Detects deleted segments: users may delete them at any time.
     fn notice_deletions(&mut self) {
         let found = self.numbers();
         let is_gone = |number| found.binary_search(number).is_err();
@@ -237,8 +239,8 @@ impl Disk {
         self.expected = found;
     }
 
-    /// Whether [`Disk::keep_up`] has work.
-    pub(super) fn needs_upkeep(&self) -> bool {
+    /// Whether [`Disk::maintain`] has work.
+    pub(super) fn needs_maintenance(&self) -> bool {
         self.recorder.is_some() && (self.is_changed || self.has_aged())
     }
 
@@ -247,12 +249,12 @@ impl Disk {
     }
 
     /// Does one step towards a complete index, and a log within its limits.
-    pub(super) fn keep_up(&mut self) -> anyhow::Result<()> {
+    pub(super) fn maintain(&mut self) -> anyhow::Result<()> {
         self.notice_deletions();
         let has_worked = self.work();
         self.is_changed = matches!(has_worked, Ok(true));
         if let Err(error) = &has_worked {
-            self.distrust_index(error);
+            self.remove_failed_index(error);
             // The next segment or period brings another attempt.
             self.memo.pruned = self.now.into();
             self.segments.delete_excess()?;
@@ -261,7 +263,7 @@ impl Disk {
         has_worked.map(drop)
     }
 
-    /// Returns whether there was any work.
+    /// Indexes or prunes, if either is due. Returns whether it did.
     fn work(&mut self) -> anyhow::Result<bool> {
         if self.memo.pruned > u64::from(self.now) + self.limits.period() {
             // While the clock was ahead, changes seemed too old to be fetched.
@@ -282,18 +284,18 @@ impl Disk {
         self.seal()?;
         while self.index_some()? {}
         self.loaded.observe(size);
-        if index::exists(&self.dir) && upkeep::prune(&self.dir, self.limits, self.now)? {
-            let start = self.here(Reach::Start);
+        if index::exists(&self.dir) && maintenance::prune(&self.dir, self.limits, self.now)? {
+            let start = self.edge_at_tip(EdgeKind::Start);
             self.append(&start)?;
             self.seal()?;
         }
         self.begin_period();
         (self.memo.pruned, self.memo.size) = (self.now.into(), self.segments.size());
-        self.save_memo();
+        self.save_state();
         Ok(true)
     }
 
-    /// Returns whether the index lacked segments.
+    /// Indexes one batch of segments. Returns whether there were any.
     fn index_some(&mut self) -> anyhow::Result<bool> {
         let Some(backlog) = Backlog::find(&self.dir)? else {
             self.rebuilds = 0;
@@ -310,22 +312,22 @@ impl Disk {
     }
 
     /// Removes an index on which SQLite has failed, since it may be damaged.
-    fn distrust_index(&self, error: &anyhow::Error) {
+    fn remove_failed_index(&self, error: &anyhow::Error) {
         let error = error.downcast_ref::<rusqlite::Error>();
         if error.is_some_and(|it| !index::is_locked(it)) {
-            attempt("remove the index", index::remove(&self.dir));
+            log_failure("remove the index", index::remove(&self.dir));
         }
     }
 
     /// An edge that begins and ends in the present state.
-    fn here(&self, reach: Reach) -> Option<Edge> {
+    fn edge_at_tip(&self, kind: EdgeKind) -> Option<Edge> {
         let recorder = self.recorder.as_ref()?;
         let version = recorder.tree.root().version;
-        Some(Edge::at(reach, version, recorder.mark, self.now))
+        Some(Edge::at(kind, version, recorder.checksum, self.now))
     }
 
     /// The last version that is in the index.
-    pub(super) fn settled(&self) -> u64 {
+    pub(super) fn indexed_until(&self) -> u64 {
         let last = Index::read(&self.dir).and_then(|index| index.last_version());
         last.ok().flatten().unwrap_or(0)
     }
@@ -333,7 +335,7 @@ impl Disk {
     /// Reads the log in order to rewrite it, after all that is pending was written.
     pub(super) fn whole_log(&mut self) -> io::Result<Log> {
         if let Some(recorder) = &mut self.recorder {
-            recorder.keeper.forget_contents();
+            recorder.selector.forget_contents();
         }
         self.close();
         self.loaded.observe(self.segments.size());
@@ -353,13 +355,13 @@ impl Disk {
         self.erase_all(&eraser)
     }
 
-    /// Notes that the versions before a request must not come back from another node.
-    pub(super) fn bar(&mut self, request: &Request) -> io::Result<()> {
+    /// Records a tombstone, so that the versions from before a request are not fetched back from another node.
+    pub(super) fn record_tombstone(&mut self, request: &Request) -> io::Result<()> {
         let in_cluster = self
             .recorder
             .as_ref()
             .is_some_and(|it| it.tree.root().writer != 0);
-        let Some(mut edge) = self.here(Reach::Forget).filter(|_| in_cluster) else {
+        let Some(mut edge) = self.edge_at_tip(EdgeKind::Forget).filter(|_| in_cluster) else {
             return Ok(());
         };
         (edge.path, edge.since) = (request.order.subject.path(), request.version);
@@ -375,23 +377,25 @@ impl EdgeStore for Disk {
         // A batch at a time takes less memory than reading all that the index lacks.
         let mut has_more = self.recorder.is_some();
         while has_more {
-            let indexed = self.index_some().inspect_err(|it| self.distrust_index(it));
-            has_more = attempt("index the log", indexed) == Some(true);
+            let indexed = self
+                .index_some()
+                .inspect_err(|it| self.remove_failed_index(it));
+            has_more = log_failure("index the log", indexed) == Some(true);
         }
         let Some(recorder) = &self.recorder else {
             return Some(Catalog::default());
         };
         let log = versions.map_or_else(|| self.read(Changes::All), |it| self.read_part(it))?;
-        let mut catalog = Catalog::new(&log, &recorder.tree, recorder.mark, node);
+        let mut catalog = Catalog::new(&log, &recorder.tree, recorder.checksum, node);
         catalog.last = versions.filter(|_| log.is_excerpt()).map(|it| it.1);
-        catalog.extent.settled = self.settled();
+        catalog.extent.indexed_until = self.indexed_until();
         Some(catalog)
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> Capacity {
         let oldest = self.limits.oldest(self.now);
         let (size, compared) = (self.segments.size(), &self.memo.compared);
-        Room::new(self.limits.size, size, oldest, compared)
+        Capacity::new(self.limits.size, size, oldest, compared)
     }
 
     fn compared(&mut self) -> &Compared {
@@ -403,7 +407,7 @@ impl EdgeStore for Disk {
         let earlier = self.memo.compared.clone();
         self.memo.compared.extend(extents);
         if self.memo.compared != earlier {
-            self.save_memo();
+            self.save_state();
         }
     }
 
@@ -417,9 +421,9 @@ impl EdgeStore for Disk {
         if edges.is_empty() {
             return Ok(());
         }
-        // It could not be replaced any more, and the next edge would lead past it.
+        // The open edge cannot be overwritten once others follow it, and the next edge would bypass it.
         self.close();
-        for edge in edges.iter().filter(|edge| edge.reach == Reach::Forget) {
+        for edge in edges.iter().filter(|edge| edge.kind == EdgeKind::Forget) {
             self.erase(&Subject::Path(edge.path.clone()), edge.since)?;
         }
         // A node that has not carried out a request can have versions with its text that this one never had.
@@ -450,5 +454,5 @@ fn readable(log: io::Result<Log>) -> Option<Log> {
 }
 
 fn end_of(edge: &Edge) -> Edge {
-    Edge::at(edge.reach, edge.version, edge.after, edge.time)
+    Edge::at(edge.kind, edge.version, edge.after, edge.time)
 }

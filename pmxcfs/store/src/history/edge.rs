@@ -1,9 +1,9 @@
 //! Edges: the records of one step from one state of the tree to the next.
 //!
-//! A state is identified by its [`Mark`], which is the same on every node. So edges from different logs fit
+//! A state is identified by its [`Checksum`], which is the same on every node. So edges from different logs fit
 //! together, a missing edge leaves a visible break, and the edges of another tree connect to nothing.
 //!
-//! A node that returns records the difference between its old and its new tree. That edge counts only for the part of
+//! A node that rejoins records the difference between its old and its new tree. That edge counts only for the part of
 //! its absence of which no other edges are known.
 //!
 //! # Layout
@@ -33,7 +33,7 @@ use pmxcfs_core::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    covered::Covered,
+    coverage::Covered,
     record::{EDGE, Entry, Frame, Frames, Kind, field, put_field, put_frame},
 };
 
@@ -46,21 +46,24 @@ pub(super) fn clocks_agree(one: u32, other: u32) -> bool {
     one.abs_diff(other) <= CLOCK_ERROR
 }
 
-/// The sum of the weights of all entries of a tree.
-pub(super) type Mark = u64;
+/// The identity of a state of the tree: the sum of the hashes of its entries, so a change can update it incrementally.
+pub(super) type Checksum = u64;
 
 /// A state of the tree, and a version in which the tree had it.
-pub(super) type Point = (u64, Mark);
+pub(super) type Point = (u64, Checksum);
 
-pub(super) fn mark_of(tree: &Tree) -> Mark {
-    let weights = tree.entries().values();
-    let weights = weights.filter_map(|entry| Some(weight(&path_in(tree, entry)?, entry)));
-    weights.fold(0, u64::wrapping_add)
+pub(super) fn checksum_of(tree: &Tree) -> Checksum {
+    let hashes = tree.entries().values();
+    let hashes = hashes.filter_map(|entry| Some(entry_hash(&path_in(tree, entry)?, entry)));
+    hashes.fold(0, u64::wrapping_add)
 }
 
-/// Whether a tree is of the line that has these records: `false` if it lacks one of their changes, else
-/// `true` if it has one.
-pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tree) -> Option<bool> {
+/// Whether a tree descends from these records: `false` if it lacks one of their changes, otherwise
+/// `true` if it has one, and `None` if there is no evidence either way.
+pub(super) fn descends_from<'a>(
+    entries: impl Iterator<Item = &'a Entry>,
+    tree: &Tree,
+) -> Option<bool> {
     let mut agrees = None;
     for Entry { record, .. } in entries.filter(|it| it.kind != Kind::Gap && !it.is_directory()) {
         let found = tree.find(&record.path).filter(|it| !it.is_dir());
@@ -93,12 +96,12 @@ pub(super) fn has_history(path: &[u8]) -> bool {
     left_out.all(|dir| inside(path, dir.as_bytes()).is_none())
 }
 
-/// What an entry adds to the [`Mark`]. Status files add nothing, so an idle cluster records no edges.
-pub(super) fn weight(path: &[u8], entry: &TreeEntry) -> u64 {
+/// An entry's term in the [`Checksum`]. Status files add nothing, so an idle cluster records no edges.
+pub(super) fn entry_hash(path: &[u8], entry: &TreeEntry) -> u64 {
     if is_status(path) {
         return 0;
     }
-    // Only 16 bits of the checksum: marks stay in the log after a secret is forgotten, and must not
+    // Only 16 bits of the CRC: checksums stay in the log after a secret is forgotten, and must not
     // confirm a guess of it.
     let content = crc32fast::hash(&entry.data()) & 0xffff;
     let stamp = [entry.writer, entry.mtime, content].map(u64::from);
@@ -114,15 +117,15 @@ pub(super) fn hash(bytes: &[u8], numbers: &[u64]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|at| digest[at]))
 }
 
-/// How much an edge knows about the way from one state to the next. The numbers are stored in the log.
+/// The kind of an edge, which says how much is known about the changes between its states. The numbers are stored in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum EdgeKind {
     /// Every change between the two states has a record.
     #[default]
     Changes = 0,
     /// The records are the difference of the two states; those between them are unknown.
     Jump = 1,
-    /// One state led to the other, by unknown changes.
+    /// One state led to the other, through unknown changes.
     Gap = 2,
     /// The tree had this state at this time; where it came from is unknown.
     Start = 3,
@@ -135,10 +138,10 @@ pub(super) enum Reach {
     /// `since` must not be kept. Nor must any file's, if a log has them as erased.
     Forget = 6,
     /// Records that belong to no known state.
-    Aside = 7,
+    Orphans = 7,
 }
 
-impl Reach {
+impl EdgeKind {
     const ALL: [Self; 8] = [
         Self::Changes,
         Self::Jump,
@@ -147,25 +150,26 @@ impl Reach {
         Self::Note,
         Self::Old,
         Self::Forget,
-        Self::Aside,
+        Self::Orphans,
     ];
 }
 
+/// A step from one state of the tree to another, with the records of the files that it changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Edge {
-    pub(super) reach: Reach,
+    pub(super) kind: EdgeKind,
     /// Versions of the tree before and after it.
     pub(super) since: u64,
     pub(super) version: u64,
-    pub(super) before: Mark,
-    pub(super) after: Mark,
+    pub(super) before: Checksum,
+    pub(super) after: Checksum,
     /// Time of the last change, by the clock of its writer and by that of the node that recorded it.
     pub(super) time: u32,
     pub(super) seen: u32,
     /// Whether it came from another node.
     pub(super) is_copy: bool,
-    /// Whether it is a change that the index has found in the past of the tree. The log does not store this.
-    pub(super) is_settled: bool,
+    /// Whether it is an edge of changes that the index lists as an ancestor of the tip. The log does not store this.
+    pub(super) is_indexed_ancestor: bool,
     pub(super) author: Option<Author>,
     /// The forgotten path; in a note, the ID of its [witness](Edge::witness).
     pub(super) path: Bytes,
@@ -174,34 +178,34 @@ pub(super) struct Edge {
 
 impl Edge {
     /// An edge that begins and ends in the same state, such as a note.
-    pub(super) fn at(reach: Reach, version: u64, mark: Mark, time: u32) -> Self {
+    pub(super) fn at(kind: EdgeKind, version: u64, checksum: Checksum, time: u32) -> Self {
         Self {
-            reach,
+            kind,
             since: version,
             version,
-            before: mark,
-            after: mark,
+            before: checksum,
+            after: checksum,
             time,
             seen: time,
             ..Self::default()
         }
     }
 
-    /// Whether it tells which state the tree of this node was in.
-    pub(super) fn is_own_step(&self) -> bool {
-        use Reach::{Changes, Gap, Jump, Start};
-        !self.is_copy && matches!(self.reach, Changes | Jump | Gap | Start)
+    /// Whether this node has recorded it, and was in the state in which it ends.
+    pub(super) fn is_local_step(&self) -> bool {
+        use EdgeKind::{Changes, Gap, Jump, Start};
+        !self.is_copy && matches!(self.kind, Changes | Jump | Gap | Start)
     }
 
-    /// Whether it leads across changes that its node has missed.
+    /// Whether it is a *bridge*: an edge that spans changes which its node has missed.
     pub(super) fn is_bridge(&self) -> bool {
-        matches!(self.reach, Reach::Jump | Reach::Gap)
+        matches!(self.kind, EdgeKind::Jump | EdgeKind::Gap)
     }
 
     /// Whether it has nothing but samples of status files.
     pub(super) fn is_idle(&self) -> bool {
         let is_step = self.before != self.after || self.entries.iter().any(Entry::is_shared);
-        self.reach == Reach::Changes && !is_step
+        self.kind == EdgeKind::Changes && !is_step
     }
 
     pub(super) fn start(&self) -> Point {
@@ -220,14 +224,14 @@ impl Edge {
     pub(super) fn writer(&self) -> Option<u32> {
         let mut records = self.entries.iter().map(|entry| &entry.record);
         let last = records.find(|last| (last.version, last.time) == (self.version, self.time));
-        let is_change = matches!(self.reach, Reach::Changes | Reach::Old);
+        let is_change = matches!(self.kind, EdgeKind::Changes | EdgeKind::Old);
         Some(last?.node).filter(|node| is_change && *node != 0)
     }
 
     /// The node whose clock read `seen`, if this is a note that names it.
     pub(super) fn witness(&self) -> Option<u32> {
         let node = u32::from_le_bytes(self.path[..].try_into().ok()?);
-        (self.reach == Reach::Note).then_some(node)
+        (self.kind == EdgeKind::Note).then_some(node)
     }
 
     /// Appends its records and its own frame to `out`.
@@ -236,7 +240,7 @@ impl Edge {
             entry.encode(true, out);
         }
         put_frame(out, EDGE, |out| {
-            out.put_u8(self.reach as u8);
+            out.put_u8(self.kind as u8);
             out.put_u8(u8::from(self.is_copy) | u8::from(self.author.is_some()) << 1);
             for number in [self.since, self.version, self.before, self.after] {
                 out.put_u64_le(number);
@@ -258,10 +262,10 @@ impl Edge {
     /// Decodes the frame of an edge. Its records precede it in the log, so they are taken from the end of `parts`.
     fn decode(bytes: Bytes, parts: &mut Vec<Entry>) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let reach = Reach::ALL.get(usize::from(reader.u8()?));
+        let kind = EdgeKind::ALL.get(usize::from(reader.u8()?));
         let flags = reader.u8()?;
         let mut edge = Self {
-            reach: *reach.ok_or(DecodeError::Malformed("kind of an edge"))?,
+            kind: *kind.ok_or(DecodeError::Malformed("kind of an edge"))?,
             since: reader.u64()?,
             version: reader.u64()?,
             before: reader.u64()?,
@@ -269,7 +273,7 @@ impl Edge {
             time: reader.u32()?,
             seen: reader.u32()?,
             is_copy: flags & 1 != 0,
-            is_settled: false,
+            is_indexed_ancestor: false,
             author: match flags & 2 {
                 0 => None,
                 _ => Some(Author::from_stored(reader.u32()?, &field(&mut reader)?)),
@@ -287,10 +291,10 @@ impl Edge {
     }
 }
 
-/// A part of the tree's past that has no hole.
+/// A contiguous range of the tree's ancestry, in which every change is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stretch {
-    /// The state in which its last changes end, and its oldest state.
+    /// Its newest and its oldest state.
     pub(super) top: Point,
     pub(super) floor: Point,
 }
@@ -301,11 +305,11 @@ pub struct Log {
     /// Records of earlier releases.
     pub(super) loose: Vec<Entry>,
     pub(super) edges: Vec<Edge>,
-    /// The version from which on it has the changes that were asked for; 0 if it lacks none.
+    /// The first version for which it has the requested changes; 0 if it has all.
     pub since: u64,
-    /// In an excerpt, the stretches that the settled edges make up, newest first. It has only some of those edges.
+    /// In an excerpt: the stretches of indexed ancestors, newest first. Only some of their edges were loaded.
     pub(super) skipped: Option<Vec<Stretch>>,
-    /// The versions of the tree that its end stands for, as the daemon said before it was read.
+    /// The versions in which the tree had the state of the tip, as the daemon announced them before the log was read.
     pub(super) covered: Option<Covered>,
 }
 
@@ -315,12 +319,12 @@ impl Log {
         self.skipped.is_some()
     }
 
-    /// Adds the content of a log file. The surviving records of a damaged edge go into edges of the kind `Aside`.
+    /// Adds the content of a log file. The surviving records of a damaged edge go into edges of the kind `Orphans`.
     pub(crate) fn read(&mut self, content: Bytes) {
         self.read_placed(content);
     }
 
-    /// Like [`Log::read`]. Returns the bytes of the content from which each new edge can be read again.
+    /// Like [`Log::read`]. Returns the byte range of each new edge within `content`.
     pub(super) fn read_placed(&mut self, content: Bytes) -> Vec<Range<usize>> {
         let (len, mut frames) = (content.len(), Frames::new(content));
         let (mut parts, mut starts, mut places) = (Vec::new(), Vec::new(), Vec::new());
@@ -347,7 +351,7 @@ impl Log {
                 edge.is_some()
                     .then(|| starts[left]..len - frames.remaining()),
             );
-            self.edges.extend(aside(std::mem::take(&mut parts)));
+            self.edges.extend(orphan_edges(std::mem::take(&mut parts)));
             self.edges.extend(edge);
             starts.clear();
         }
@@ -383,29 +387,30 @@ impl Log {
 
     /// The edge to the last state that this node has recorded.
     pub(super) fn tip(&self) -> Option<&Edge> {
-        self.edges.iter().rfind(|edge| edge.is_own_step())
+        self.edges.iter().rfind(|edge| edge.is_local_step())
     }
 
-    /// Whether the daemon had not yet come to this version of its tree.
+    /// Whether the daemon had not yet recorded this version of its tree.
     pub fn ends_before(&self, version: u64) -> bool {
         self.covered.as_ref().is_some_and(|it| *it.end() < version)
     }
 
-    /// The index of the edge that leads to or across a `version` of the daemon's tree. `None` if only all files can
-    /// tell: the log may be behind, or have records from before edges.
+    /// The index of the edge that leads to or across a `version` of the daemon's tree. `None` if the whole tree is needed to
+    /// find it: the log may be behind, or have records of release 0.1.0.
     pub(super) fn step_to(&self, version: u64) -> Option<usize> {
         let (first, last) = self.covered.clone()?.into_inner();
-        let has_old = !self.loose.is_empty() || self.edges.iter().any(|it| it.reach == Reach::Old);
-        let leads = |it: &Edge| it.is_own_step() && (it.since < version || it.version <= version);
+        let has_old =
+            !self.loose.is_empty() || self.edges.iter().any(|it| it.kind == EdgeKind::Old);
+        let leads = |it: &Edge| it.is_local_step() && (it.since < version || it.version <= version);
         let is_covered = self.tip()?.version >= first && version <= last && !has_old;
         self.edges.iter().rposition(leads).filter(|_| is_covered)
     }
 }
 
 /// Edges for records that belong to no state.
-pub(super) fn aside(entries: Vec<Entry>) -> Vec<Edge> {
+pub(super) fn orphan_edges(entries: Vec<Entry>) -> Vec<Edge> {
     let edge = |entries: &[Entry]| Edge {
-        reach: Reach::Aside,
+        kind: EdgeKind::Orphans,
         entries: entries.to_vec(),
         ..Edge::default()
     };

@@ -1,9 +1,9 @@
-//! Reads the part of the log that a question needs.
+//! Excerpts: the part of the log that a query needs, loaded with the help of the index.
 //!
 //! The index has the chain of its own segments: which edges are part of it, and the stretches that they make up. An
 //! excerpt has the wanted edges, the segments that the index does not cover, and the heads of all starts and bridges. Edges
-//! meet only in states. So wherever the index does not know the way of an edge, the excerpt also has all indexed edges that
-//! this one meets, and the walk takes the same steps there as in the whole log.
+//! connect only at states. So for each edge that is no indexed ancestor, the excerpt also has its indexed neighbours,
+//! and the walk takes the same steps there as in the whole log.
 //!
 //! Invariant: an excerpt is used only if its chain still has every stretch of the index. Otherwise the whole log is read.
 //!
@@ -30,9 +30,9 @@ use pmxcfs_core::memdb::inside;
 
 use super::{
     chain::Chain,
-    edge::{Edge, Log, Mark, Point, Reach, Stretch},
+    current_tree::CurrentTree,
+    edge::{Checksum, Edge, EdgeKind, Log, Point, Stretch},
     index::Index,
-    present::Present,
     record::{Entry, Event},
     retention::Id,
     segments::{self, Stat},
@@ -46,9 +46,9 @@ pub enum Changes<'a> {
     /// The whole log.
     All,
     /// At least so many of the last ones in a directory, and what they have replaced in this tree.
-    Last(&'a [u8], u64, &'a dyn Present),
-    /// Those from a version on, and what they have replaced in this tree.
-    Undone(u64, &'a dyn Present),
+    Last(&'a [u8], u64, &'a dyn CurrentTree),
+    /// Those since a version, and what they have replaced in this tree.
+    Undone(u64, &'a dyn CurrentTree),
     /// For the exchange: all edges that say anything about the versions up to `last`, as far back as `first` or as these
     /// versions have about `most` bytes.
     Offered {
@@ -84,6 +84,7 @@ pub(super) enum Source {
     Segment(u64, Range<usize>),
 }
 
+/// The loader of an excerpt.
 pub(super) struct Excerpt<'a> {
     dir: &'a Path,
     index: &'a Index,
@@ -93,13 +94,13 @@ pub(super) struct Excerpt<'a> {
     log: Log,
     /// The source and the index of each, by segment and offset, which is the order of the whole log.
     slots: BTreeMap<(u64, usize), (Source, usize)>,
-    /// The states whose surroundings are still to be added, and those that have them.
+    /// The states whose adjacent edges are still to be loaded, and those for which that is done.
     waiting: Vec<Point>,
-    surrounded: BTreeSet<Point>,
-    /// The states to which all ways have been added.
-    followed: BTreeSet<Mark>,
-    /// Whether the index has a state.
-    is_indexed: BTreeMap<Mark, bool>,
+    loaded: BTreeSet<Point>,
+    /// The states whose incoming edges have all been loaded.
+    expanded: BTreeSet<Checksum>,
+    /// A cache of whether the index has each state.
+    is_indexed: BTreeMap<Checksum, bool>,
 }
 
 impl<'a> Excerpt<'a> {
@@ -111,13 +112,13 @@ impl<'a> Excerpt<'a> {
             log: Log::default(),
             slots: BTreeMap::new(),
             waiting: Vec::new(),
-            surrounded: BTreeSet::new(),
-            followed: BTreeSet::new(),
+            loaded: BTreeSet::new(),
+            expanded: BTreeSet::new(),
             is_indexed: BTreeMap::new(),
         }
     }
 
-    /// Fails if the whole log is needed.
+    /// Loads the excerpt; fails if the whole log is needed.
     fn read(mut self, files: &[Stat], paths: &[&[u8]], changes: Changes<'_>) -> Result<Log> {
         let index = self.index;
         let uncovered = index.uncovered(files).context("another log")?;
@@ -163,12 +164,12 @@ impl<'a> Excerpt<'a> {
         log.since = since;
         ensure!(log.tip().is_some_and(|tip| Chain::to(&log, tip).is_exact));
         // Any file may have changed unnoticed in a gap.
-        let is_gap = |edge: &Edge| edge.reach == Reach::Gap && edge.version >= since;
+        let is_gap = |edge: &Edge| edge.kind == EdgeKind::Gap && edge.version >= since;
         ensure!(!matches!(changes, Changes::Undone(..)) || !log.edges.iter().any(is_gap));
         Ok(log)
     }
 
-    /// The version from which on a directory has `count` edges, including those that the index lacks; 0 if it has fewer.
+    /// The version since which a directory has `count` edges, including those that the index lacks; 0 if it has fewer.
     fn version_back(&self, dir: &[u8], count: u64) -> Result<u64> {
         let indexed = self.index.last_version()?.unwrap_or(0);
         let is_inside = |it: &Entry| inside(&it.record.path, dir).is_some();
@@ -189,7 +190,7 @@ impl<'a> Excerpt<'a> {
         let mut log = Log::default();
         let places = log.read_placed(content);
         for (bytes, edge) in places.into_iter().zip(log.edges) {
-            if !matches!(edge.reach, Reach::Old | Reach::Note) {
+            if !matches!(edge.kind, EdgeKind::Old | EdgeKind::Note) {
                 self.waiting.push(edge.end());
             }
             let bytes = offset + bytes.start..offset + bytes.end;
@@ -216,10 +217,10 @@ impl<'a> Excerpt<'a> {
                 Some((_, file)) => file,
                 None => File::open(segments::path(self.dir, number))?,
             };
-            let (len, is_past) = self.index.edge(id)?;
+            let (len, is_ancestor) = self.index.edge(id)?;
             let mut edge = read_edge(&file, offset, len)?;
-            edge.is_settled = is_past && edge.reach == Reach::Changes;
-            if edge.reach == Reach::Changes && !is_past {
+            edge.is_indexed_ancestor = is_ancestor && edge.kind == EdgeKind::Changes;
+            if edge.kind == EdgeKind::Changes && !is_ancestor {
                 self.waiting.push(edge.end());
             }
             if !self.needs_content {
@@ -232,8 +233,8 @@ impl<'a> Excerpt<'a> {
         Ok(added)
     }
 
-    /// Adds what each path in a directory had before a version, if it was changed from then on.
-    fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &dyn Present) -> Result<()> {
+    /// Adds what each path in a directory had before a version, if it has changed since.
+    fn add_replaced(&mut self, dir: &[u8], since: u64, tree: &dyn CurrentTree) -> Result<()> {
         let edges = self.log.edges.iter().filter(|it| it.version >= since);
         let recorded = edges
             .flat_map(|it| &it.entries)
@@ -250,22 +251,22 @@ impl<'a> Excerpt<'a> {
     /// Adds what the chain needs, and what attaches the notes of these versions to it. Returns the edges in the order of
     /// the whole log.
     pub(super) fn finish(mut self, noted: RangeInclusive<u64>) -> Result<(Log, Vec<Source>)> {
-        let of_kind = |reach| self.log.edges.iter().filter(move |it| it.reach == reach);
-        let ends = BTreeSet::from_iter(of_kind(Reach::Changes).map(Edge::end));
+        let of_kind = |kind| self.log.edges.iter().filter(move |it| it.kind == kind);
+        let ends = BTreeSet::from_iter(of_kind(EdgeKind::Changes).map(Edge::end));
         // Most notes come with their change, and a search for each would cost more than all the rest.
-        let notes = of_kind(Reach::Note).map(Edge::end);
+        let notes = of_kind(EdgeKind::Note).map(Edge::end);
         self.waiting
             .extend(notes.filter(|end| noted.contains(&end.0) && !ends.contains(end)));
         let (heads, stretches) = (self.index.heads()?, self.index.stretches()?);
         let is_no_head = |tip: &Id| heads.iter().all(|head| head.0 != *tip);
         self.add(Vec::from_iter(self.index.tip()?.filter(is_no_head)))?;
-        for (id, head, is_past) in heads {
-            // Pruning can raise a floor, and so bring a bridge back into the past.
+        for (id, head, is_ancestor) in heads {
+            // Pruning can raise a floor, and so make a bridge an ancestor again.
             let spans = |it: &Stretch| head.since < it.floor.0 && it.floor.0 <= head.version;
-            let is_needed = is_past || stretches.iter().any(spans);
+            let is_needed = is_ancestor || stretches.iter().any(spans);
             self.waiting.extend(is_needed.then_some(head.end()));
             self.waiting
-                .extend((is_past && !self.needs_content).then_some(head.start()));
+                .extend((is_ancestor && !self.needs_content).then_some(head.start()));
             let place = self.index.place(id)?;
             if !self.slots.contains_key(&place) {
                 self.insert(place, Source::Index(id), head);
@@ -275,8 +276,8 @@ impl<'a> Excerpt<'a> {
             .extend(stretches.iter().flat_map(|it| [it.top, it.floor]));
         self.log.skipped = Some(stretches);
         let mut edges = self.slots.values().map(|slot| &self.log.edges[slot.1]);
-        if let Some(tip) = edges.rfind(|edge| edge.is_own_step()).map(Edge::end) {
-            while self.follow(tip)? {}
+        if let Some(tip) = edges.rfind(|edge| edge.is_local_step()).map(Edge::end) {
+            while self.expand(tip)? {}
         }
         let mut edges = std::mem::take(&mut self.log.edges);
         let slots = self.slots.into_values();
@@ -286,32 +287,32 @@ impl<'a> Excerpt<'a> {
         Ok((self.log, sources))
     }
 
-    /// Walks back from a state, and adds the edges that the unsettled ones meet. Returns whether the walk may then be
-    /// another.
-    fn follow(&mut self, tip: Point) -> Result<bool> {
-        self.surround()?;
+    /// Walks back from a state, and loads the neighbours of each edge that is no indexed ancestor. Returns whether it
+    /// has loaded any, in which case the walk must be repeated.
+    fn expand(&mut self, tip: Point) -> Result<bool> {
+        self.load_adjacent()?;
         let count = self.log.edges.len();
         let chain = Chain::walk(&self.log, tip.0, tip.1);
-        let unsettled = chain.edges().filter(|edge| !edge.is_settled);
-        let steps = unsettled.filter(|edge| edge.is_bridge() || edge.reach == Reach::Changes);
+        let unindexed = chain.edges().filter(|edge| !edge.is_indexed_ancestor);
+        let steps = unindexed.filter(|edge| edge.is_bridge() || edge.kind == EdgeKind::Changes);
         let mut starts = Vec::from_iter(steps.map(Edge::start).chain([tip]));
-        while let Some(start @ (_, mark)) = starts.pop() {
+        while let Some(start @ (_, checksum)) = starts.pop() {
             self.waiting.push(start);
-            if self.followed.insert(mark) && self.is_indexed(mark)? {
-                let added = self.add(self.index.others_into(mark)?)?;
+            if self.expanded.insert(checksum) && self.is_indexed(checksum)? {
+                let added = self.add(self.index.non_ancestors_into(checksum)?)?;
                 starts.extend(added.into_iter().map(|at| self.log.edges[at].start()));
             }
         }
-        self.surround()?;
+        self.load_adjacent()?;
         Ok(self.log.edges.len() > count)
     }
 
-    /// Adds the settled edges around the states that wait for them.
-    fn surround(&mut self) -> Result<()> {
+    /// Loads the indexed ancestors that are adjacent to the waiting states.
+    fn load_adjacent(&mut self) -> Result<()> {
         while let Some(point) = self.waiting.pop() {
-            if self.is_indexed(point.1)? && self.surrounded.insert(point) {
+            if self.is_indexed(point.1)? && self.loaded.insert(point) {
                 self.add(self.index.around(point)?)?;
-                // No settled change keeps these in the past, so the index has to learn if they leave it.
+                // No indexed change anchors these notes, so the index must be updated if they cease to be ancestors.
                 if !self.needs_content {
                     self.add(self.index.last_notes(point)?)?;
                 }
@@ -320,10 +321,10 @@ impl<'a> Excerpt<'a> {
         Ok(())
     }
 
-    fn is_indexed(&mut self, mark: Mark) -> Result<bool> {
-        Ok(match self.is_indexed.entry(mark) {
+    fn is_indexed(&mut self, checksum: Checksum) -> Result<bool> {
+        Ok(match self.is_indexed.entry(checksum) {
             btree_map::Entry::Occupied(known) => *known.get(),
-            btree_map::Entry::Vacant(new) => *new.insert(self.index.has_state(mark)?),
+            btree_map::Entry::Vacant(new) => *new.insert(self.index.has_state(checksum)?),
         })
     }
 }
@@ -336,7 +337,7 @@ fn read_edge(file: &File, offset: usize, len: u64) -> Result<Edge> {
     log.edges.pop().context("damaged")
 }
 
-/// Leaves of a record what the walk needs, and nothing that would keep the bytes of its edge in memory.
+/// Strips a record down to what the walk needs, so that the buffer of its edge can be freed.
 fn drop_content(Entry { record, .. }: &mut Entry) {
     let (data, from) = (Bytes::new(), None);
     record.path = Bytes::copy_from_slice(&record.path);

@@ -1,4 +1,4 @@
-//! Which versions of the tree a node has the changes of. Free of I/O.
+//! The range of versions that a node's log covers. Free of I/O.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use super::record::{list, put_list};
 /// The extent that each other node had when this one last fetched all that it offered.
 pub type Compared = BTreeMap<u32, Extent>;
 
-/// What a node says about its log, so that others compare only the part that is new to them.
+/// A node's summary of its log, so that others compare only the part that is new to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
-    /// The version after which it has single changes.
+    /// The version after which it has each individual change.
     pub(super) start: u64,
     /// The ranges of versions in which it lacks them.
     pub(super) holes: Vec<(u64, u64)>,
-    /// It has recorded all that it will record up to this version; 0 if that is true of none.
-    pub(super) settled: u64,
+    /// The last indexed version, up to which the node records nothing more; 0 if there is none.
+    pub(super) indexed_until: u64,
 }
 
 impl Extent {
     /// The version at which the next comparison begins, unless the node gains older changes.
     pub(super) fn next(&self) -> u64 {
-        match self.settled {
+        match self.indexed_until {
             0 => 0,
-            settled => settled.saturating_add(1),
+            indexed_until => indexed_until.saturating_add(1),
         }
     }
 
@@ -46,7 +46,7 @@ impl Extent {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.start);
-        out.put_u64_le(self.settled);
+        out.put_u64_le(self.indexed_until);
         put_list(out, &self.holes, |out, (since, until)| {
             out.put_u64_le(*since);
             out.put_u64_le(*until);
@@ -56,7 +56,7 @@ impl Extent {
     pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self {
             start: reader.u64()?,
-            settled: reader.u64()?,
+            indexed_until: reader.u64()?,
             holes: list(reader, |it| Ok((it.u64()?, it.u64()?)))?,
         })
     }
@@ -68,10 +68,10 @@ mod tests {
 
     #[test]
     fn comparison_begins_at_oldest_gain() {
-        let extent = |start, holes: &[_], settled| Extent {
+        let extent = |start, holes: &[_], indexed_until| Extent {
             start,
             holes: holes.to_vec(),
-            settled,
+            indexed_until,
         };
         let earlier = extent(10, &[(20, 30)], 50);
         for (later, first) in [

@@ -9,9 +9,11 @@ use pmxcfs_core::{
 };
 
 use super::{
-    changes::{Between, Made, Published},
-    edge::{Edge, Log, mark_of},
-    exchange::{Body, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Room, Want, Window},
+    changes::{Published, SeenChange, Transition},
+    edge::{Edge, Log, checksum_of},
+    exchange::{
+        Body, Capacity, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Want, Window,
+    },
     extent::{Compared, Extent},
     record::{Entry, Kind},
     recorder::Recorder,
@@ -28,12 +30,12 @@ pub(super) struct Memory {
 
 impl EdgeStore for Memory {
     fn catalog(&mut self, node: u32, _: Option<Window>) -> Option<Catalog> {
-        let mark = mark_of(&self.tree);
-        Some(Catalog::new(&self.log, &self.tree, mark, node))
+        let checksum = checksum_of(&self.tree);
+        Some(Catalog::new(&self.log, &self.tree, checksum, node))
     }
 
-    fn room(&self) -> Room {
-        Room::new(64 << 20, 0, 0, &self.compared)
+    fn room(&self) -> Capacity {
+        Capacity::new(64 << 20, 0, 0, &self.compared)
     }
 
     fn store(&mut self, edges: &[Edge]) -> io::Result<()> {
@@ -73,14 +75,14 @@ fn node() -> Memory {
     for (op, mtime) in ops.iter().zip(1001..) {
         let mut tree = (*node.tree).clone();
         let made = tree.apply(op, Stamp { writer: 1, mtime }).change;
-        let made = made.map(|change| Made {
+        let made = made.map(|change| SeenChange {
             change,
             author: Some(Author::new(0, b"sh")),
             seen: mtime,
         });
         let (old, new) = (Arc::clone(&node.tree), Arc::new(tree));
         node.tree = Arc::clone(&new);
-        let between = Between::Changes(Vec::from_iter(made));
+        let between = Transition::Changes(Vec::from_iter(made));
         recorder.follow(Published { old, new, between }, 0, mtime);
     }
     node.log.edges = recorder.close().edges;
@@ -94,7 +96,7 @@ fn examine(log: &Log, tree: &Tree) {
         let then = timeline.version_at(record.time).ok();
         let then = then.or(timeline.version_by(record.time, &[record.version]).ok());
         for version in then.into_iter().chain([record.version]) {
-            timeline.doubt(version);
+            timeline.unknown_range(version);
             for line in timeline.lines.values() {
                 timeline.state(line, version);
                 timeline.lacks_versions(line);
@@ -114,7 +116,7 @@ pub fn segment(content: Bytes) -> (Vec<Kind>, usize) {
     assert_eq!(log, again);
     let tree = node().tree;
     examine(&log, &tree);
-    Catalog::new(&log, &tree, mark_of(&tree), 1);
+    Catalog::new(&log, &tree, checksum_of(&tree), 1);
     (log.entries().map(|it| it.kind).collect(), log.edges.len())
 }
 

@@ -10,13 +10,14 @@
 //! | table | a row is |
 //! |---|---|
 //! | `segments` | a segment with its length and time |
-//! | `edges` | an edge: its place, the states in which it starts and ends, and whether it is part of the past. A start, an edge across missed changes and a request to forget also have their `head`: the edge without its records |
+//! | `edges` | an edge: its place, the states in which it starts and ends, and whether it is an ancestor. A start, an edge across missed changes and a request to forget also have their `head`: the edge without its records |
 //! | `paths`, `records` | a path, and an edge that has records of it |
 //! | `mentions` | a version, and an edge of another version that has a record of it, such as a replaced file |
-//! | `stretches` | a part of the past without missing changes: its last and its first state |
+//! | `stretches` | a range of ancestors without missing changes: its last and its first state |
 //! | `memo` | when the log was pruned, and how far it was compared with each node |
 //!
-//! The *past* is that of the last state which this node has recorded in those segments.
+//! Ancestors are those of the last state which this node has recorded in the indexed segments. In the columns, `mark` is
+//! the checksum of a state, `reach` the kind of an edge, and `is_past` says that it is an ancestor.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,8 +37,8 @@ use rusqlite::{
 };
 
 use super::{
-    behind::{READ_TIMEOUT, Timeout},
-    edge::{Edge, Log, Mark, Point, Reach, Stretch},
+    edge::{Checksum, Edge, EdgeKind, Log, Point, Stretch},
+    lag::{READ_TIMEOUT, Timeout},
     record::{Entry, Kind},
     retention::{Change, Id, Indexed},
     segments::{FILE_MODE, Stat, if_found, unless_exists},
@@ -49,10 +50,10 @@ const FORMAT: u32 = 2;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The ID of an edge is that of its segment, followed by so many bits of its offset.
 const OFFSET_BITS: u32 = 40;
-/// The offset that stands for all loose records of a segment.
+/// The pseudo-offset of all loose records of a segment.
 pub(super) const LOOSE: usize = (1 << OFFSET_BITS) - 1;
 
-/// The top of this module explains the tables. A `reach` of 0 is [`Reach::Changes`].
+/// The top of this module explains the tables. A `reach` of 0 is [`EdgeKind::Changes`].
 const SCHEMA: &str = "
     CREATE TABLE segments (id INTEGER PRIMARY KEY, number, len, modified, tip, has_old);
     CREATE TABLE edges (id INTEGER PRIMARY KEY, len, reach, since INTEGER, start INTEGER, version INTEGER, mark INTEGER,
@@ -78,7 +79,7 @@ const PATHS: &str = "SELECT id FROM paths WHERE path = ?1 \
 const ENDING: &str =
     "FROM edges INDEXED BY edges_by_end WHERE mark = ?1 AND is_past = 1 AND reach = 0";
 
-/// The edges from version `?1` to `?2` that can have keys in the exchange. A `reach` of 7 is [`Reach::Aside`].
+/// The edges from version `?1` to `?2` that can have keys in the exchange. A `reach` of 7 is [`EdgeKind::Orphans`].
 const OFFERED: &str =
     "FROM edges WHERE version BETWEEN ?1 AND ?2 AND NOT (is_idle AND is_past) AND reach != 7";
 
@@ -255,7 +256,7 @@ impl Index {
         })
     }
 
-    /// The last edge that tells which state the tree of this node was in.
+    /// The edge to the last state that this node has recorded.
     pub(super) fn tip(&self) -> Result<Option<Id>> {
         let sql = "SELECT tip FROM segments WHERE tip NOTNULL ORDER BY number DESC LIMIT 1";
         Ok(self.ids(sql, [])?.pop())
@@ -267,7 +268,7 @@ impl Index {
         self.first(sql, [self.tip()?], |row| unsigned(row, 0))
     }
 
-    /// Those of the tree's past, newest first.
+    /// The stretches of the tree's ancestry, newest first.
     pub(super) fn stretches(&self) -> Result<Vec<Stretch>> {
         self.all("SELECT * FROM stretches", [], |row| {
             let (top, floor) = (point(row, 0)?, point(row, 2)?);
@@ -276,20 +277,20 @@ impl Index {
     }
 
     /// Whether any edge ends in a state, or a change starts in it.
-    pub(super) fn has_state(&self, mark: Mark) -> Result<bool> {
+    pub(super) fn has_state(&self, checksum: Checksum) -> Result<bool> {
         let sql = "SELECT id FROM edges WHERE mark = ?1 \
             UNION ALL SELECT id FROM edges WHERE start = ?1 AND reach = 0";
-        let found = self.first(sql, [mark.cast_signed()], |_| Ok(()));
+        let found = self.first(sql, [checksum.cast_signed()], |_| Ok(()));
         Ok(found?.is_some())
     }
 
-    /// Of the changes that led to the tree: the last ones that end in a state up to a version, the first ones that end in
+    /// The ancestors adjacent to a state: the last ones that end in it up to a version, the first ones that end in
     /// it later, and those that leave it in between.
-    pub(super) fn around(&self, (version, mark): Point) -> Result<Vec<Id>> {
-        let (version, mark) = (signed(version), mark.cast_signed());
+    pub(super) fn around(&self, (version, checksum): Point) -> Result<Vec<Id>> {
+        let (version, checksum) = (signed(version), checksum.cast_signed());
         let nearest = |condition: &str| {
             let sql = format!("SELECT version {ENDING} AND {condition} LIMIT 1");
-            self.first(&sql, [mark, version], |row| row.get(0))
+            self.first(&sql, [checksum, version], |row| row.get(0))
         };
         let low = nearest("version <= ?2 ORDER BY version DESC")?.unwrap_or(0);
         let high = nearest("version > ?2 ORDER BY version")?.unwrap_or(i64::MAX);
@@ -298,32 +299,32 @@ impl Index {
              UNION ALL SELECT id FROM edges INDEXED BY edges_by_start \
              WHERE start = ?1 AND reach = 0 AND version > ?2 AND since < ?3 AND is_past"
         );
-        self.ids(&sql, [mark, low, high])
+        self.ids(&sql, [checksum, low, high])
     }
 
-    /// The notes in a state that are in the tree's past, and later than the last change that ends in it up to a version.
-    pub(super) fn last_notes(&self, (version, mark): Point) -> Result<Vec<Id>> {
+    /// The notes in a state that are ancestors, and later than the last change that ends in it up to a version.
+    pub(super) fn last_notes(&self, (version, checksum): Point) -> Result<Vec<Id>> {
         let sql = format!(
             "SELECT id FROM edges WHERE mark = ?1 AND is_past = 1 AND reach = ?3 AND version <= ?2 \
              AND version > coalesce((SELECT max(version) {ENDING} AND version <= ?2), -1)"
         );
-        let note = Reach::Note as u8;
-        self.ids(&sql, (mark.cast_signed(), signed(version), note))
+        let note = EdgeKind::Note as u8;
+        self.ids(&sql, (checksum.cast_signed(), signed(version), note))
     }
 
     /// The changes and notes that end in a state, and did not lead to the tree so far.
-    pub(super) fn others_into(&self, mark: Mark) -> Result<Vec<Id>> {
+    pub(super) fn non_ancestors_into(&self, checksum: Checksum) -> Result<Vec<Id>> {
         let sql = "SELECT id FROM edges WHERE mark = ?1 AND is_past = 0 AND reach IN (0, ?2)";
-        self.ids(sql, (mark.cast_signed(), Reach::Note as u8))
+        self.ids(sql, (checksum.cast_signed(), EdgeKind::Note as u8))
     }
 
-    /// The edges from a version on, except those of the tree's past that have only samples of status files.
+    /// The edges since a version, except ancestors that have only samples of status files.
     pub(super) fn edges_since(&self, version: u64) -> Result<Vec<Id>> {
         let sql = "SELECT id FROM edges WHERE version >= ?1 AND NOT (is_idle AND is_past)";
         self.ids(sql, [signed(version)])
     }
 
-    /// The version from which on the edges up to `last` have about `most` bytes; `first` if they have fewer.
+    /// The version since which the edges up to `last` have about `most` bytes; `first` if they have fewer.
     pub(super) fn first_within(&self, first: u64, last: u64, most: u64) -> Result<u64> {
         let sql = format!("SELECT version, len {OFFERED} ORDER BY version DESC");
         let mut statement = self.conn.prepare(&sql)?;
@@ -345,7 +346,7 @@ impl Index {
         self.ids(&sql, [signed(first), signed(last)])
     }
 
-    /// The edges from a version on with records of a file or directory, and those that may know their authors.
+    /// The edges since a version with records of a file or directory, and those that may know their authors.
     pub(super) fn edges_of(&self, path: &[u8], since: u64) -> Result<Vec<Id>> {
         let sql = format!(
             "SELECT edges.id FROM records CROSS JOIN edges USING (version) \
@@ -365,7 +366,7 @@ impl Index {
         self.ids(sql, (path, signed(version)))
     }
 
-    /// The version from which on a directory has `count` edges; 0 if it has fewer.
+    /// The version since which a directory has `count` edges; 0 if it has fewer.
     pub(super) fn version_back(&self, dir: &[u8], count: u64) -> Result<u64> {
         let (version, count) = (|row: &Row<'_>| unsigned(row, 0), signed(count));
         let found = if dir.is_empty() {
@@ -384,14 +385,14 @@ impl Index {
     pub(super) fn edges(&self) -> Result<Vec<Indexed>> {
         let sql = "SELECT version, mark, id, len, time, iif(reach IN (?1, ?2), since, NULL), is_past, \
             iif(reach = 0, since, NULL) FROM edges ORDER BY version, id";
-        self.all(sql, [Reach::Jump as u8, Reach::Gap as u8], |row| {
+        self.all(sql, [EdgeKind::Jump as u8, EdgeKind::Gap as u8], |row| {
             Ok(Indexed {
                 end: point(row, 0)?,
                 id: row.get(2)?,
                 len: unsigned(row, 3)?,
                 time: row.get(4)?,
                 missed_since: row.get::<_, Option<i64>>(5)?.map(i64::cast_unsigned),
-                is_past: row.get(6)?,
+                is_ancestor: row.get(6)?,
                 changes_since: row.get::<_, Option<i64>>(7)?.map(i64::cast_unsigned),
             })
         })
@@ -406,7 +407,7 @@ impl Index {
         })
     }
 
-    /// What each edge has of a path, by version.
+    /// A summary of each edge's records of a path, by version.
     pub(super) fn changes_of(&self, path: &[u8]) -> Result<Vec<Change>> {
         let sql = "SELECT edge, records.version, time, size, is_lasting FROM records CROSS JOIN edges ON edges.id = edge \
             WHERE path = (SELECT id FROM paths WHERE path = ?1) ORDER BY records.version";
@@ -421,7 +422,7 @@ impl Index {
         })
     }
 
-    /// What the daemon remembers between its starts.
+    /// The encoded state that the daemon keeps across restarts.
     pub(super) fn memo(&self) -> Result<Option<Vec<u8>>> {
         self.first("SELECT data FROM memo", [], |row| row.get(0))
     }
@@ -453,13 +454,13 @@ impl Index {
         // Records that belong to no state have no time, and take that of the next edge.
         let mut time = u32::try_from(stat.modified / 1_000_000_000).unwrap_or(0);
         let mut tip = None;
-        for (bytes, edge, is_past) in edges.rev() {
-            if edge.reach != Reach::Aside {
+        for (bytes, edge, is_ancestor) in edges.rev() {
+            if edge.kind != EdgeKind::Orphans {
                 time = edge.time.max(edge.seen);
             }
-            tip = tip.or(edge.is_own_step().then_some(id(bytes.start)));
-            has_old |= edge.reach == Reach::Old;
-            self.add_edge(id(bytes.start), bytes.len(), edge, time, is_past)?;
+            tip = tip.or(edge.is_local_step().then_some(id(bytes.start)));
+            has_old |= edge.kind == EdgeKind::Old;
+            self.add_edge(id(bytes.start), bytes.len(), edge, time, is_ancestor)?;
         }
         let (number, len) = (stat.number.cast_signed(), signed(stat.len));
         self.segments.insert(segment, stat);
@@ -468,9 +469,16 @@ impl Index {
         self.run(sql, (segment, number, len, stat.modified, tip, has_old))
     }
 
-    fn add_edge(&self, id: Id, len: usize, edge: &Edge, time: u32, is_past: bool) -> Result<()> {
+    fn add_edge(
+        &self,
+        id: Id,
+        len: usize,
+        edge: &Edge,
+        time: u32,
+        is_ancestor: bool,
+    ) -> Result<()> {
         let (version, mut head) = (signed(edge.version), Vec::new());
-        if edge.is_bridge() || matches!(edge.reach, Reach::Start | Reach::Forget) {
+        if edge.is_bridge() || matches!(edge.kind, EdgeKind::Start | EdgeKind::Forget) {
             let entries = Vec::new();
             Edge {
                 entries,
@@ -482,20 +490,20 @@ impl Index {
         let row = params![
             id,
             signed(len as u64),
-            edge.reach as u8,
+            edge.kind as u8,
             signed(edge.since),
             edge.before.cast_signed(),
             version,
             edge.after.cast_signed(),
             time,
             edge.is_idle(),
-            is_past && edge.reach != Reach::Old,
+            is_ancestor && edge.kind != EdgeKind::Old,
             Some(head).filter(|head| !head.is_empty()),
         ];
         let sql = "INSERT INTO edges VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)";
         self.run(sql, row)?;
         for entry in &edge.entries {
-            let is_offered = entry.is_shared() && edge.reach != Reach::Aside;
+            let is_offered = entry.is_shared() && edge.kind != EdgeKind::Orphans;
             if is_offered && entry.record.version != edge.version {
                 let sql = "INSERT OR IGNORE INTO mentions VALUES (?1, ?2)";
                 self.run(sql, [signed(entry.record.version), id])?;
@@ -504,7 +512,7 @@ impl Index {
             let guest = GuestPath::parse(path).map(|guest| guest.id);
             let sql = "INSERT OR IGNORE INTO paths (path, guest) VALUES (?1, ?2)";
             self.run(sql, (path, guest))?;
-            // The record of a status file can leave as a whole; of any other, only the content.
+            // The record of a status file can be pruned as a whole; of any other, only the content.
             let size = match is_status(path) {
                 true => entry.size(),
                 false => entry.record.event.content().map_or(0, |it| it.len() as u64),
@@ -535,7 +543,7 @@ impl Index {
         ))
     }
 
-    /// Fits the stretches to the changes that pruning has left. It takes none from the middle that leads to another
+    /// Fits the stretches to the changes that pruning has left. Pruning never removes an inner edge that changes the
     /// state, so each stretch still has no hole.
     pub(super) fn shorten_stretches(&self) -> Result<()> {
         self.conn.execute_batch(&format!(
@@ -546,10 +554,10 @@ impl Index {
         ))
     }
 
-    /// Says whether an edge led to the tree.
-    pub(super) fn set_past(&self, id: Id, is_past: bool) -> Result<()> {
+    /// Stores whether an edge is an ancestor.
+    pub(super) fn set_ancestor(&self, id: Id, is_ancestor: bool) -> Result<()> {
         let sql = "UPDATE edges SET is_past = ?2 WHERE id = ?1 AND is_past != ?2";
-        self.run(sql, (id, is_past))
+        self.run(sql, (id, is_ancestor))
     }
 
     pub(super) fn set_stretches(&self, stretches: &[Stretch]) -> Result<()> {

@@ -1,4 +1,4 @@
-//! What reaches the exchange from outside.
+//! The inputs of the exchange: membership changes, messages, and requests of readers.
 
 use std::{
     collections::BTreeSet,

@@ -1,20 +1,20 @@
-//! Makes edges of the loose records in the earliest logs, which have none. Free of I/O.
+//! Edges for *loose* records: those of release 0.1.0, whose logs have no edges. Free of I/O.
 
 use std::collections::BTreeSet;
 
 use pmxcfs_core::{memdb::Tree, merge::paths::CONF};
 
 use super::{
-    edge::{Edge, Mark, Reach, agreement},
+    edge::{Checksum, Edge, EdgeKind, descends_from},
     record::{Entry, Event, Kind},
 };
 
-/// In a log of an earlier release, versions that fall after this many seconds are those of another tree.
+/// In a log of an earlier release, a version number that decreases after a pause of this many seconds belongs to another tree.
 pub(super) const PAUSE_MIN: u32 = 2;
 
-/// The last loose records, as far back as they fit the tree. They do not say which tree they are of, or
-/// which of them repeat an older version: their order has to tell.
-pub(super) fn old_edges(loose: &[Entry], tree: &Tree, anchor: Mark) -> Vec<Edge> {
+/// The last loose records, as far back as they fit the tree. They do not say which tree they belong to, or
+/// which of them repeat an older version: that is inferred from their order.
+pub(super) fn old_edges(loose: &[Entry], tree: &Tree, anchor: Checksum) -> Vec<Edge> {
     let (gaps, records): (Vec<_>, Vec<_>) = loose.iter().partition(|it| it.record.path.is_empty());
     let lost_until = gaps.iter().map(|it| it.record.time).max().unwrap_or(0);
     let (mut runs, mut edges) = (Vec::new(), Vec::new());
@@ -48,7 +48,7 @@ pub(super) fn old_edges(loose: &[Entry], tree: &Tree, anchor: Mark) -> Vec<Edge>
         edges.push(Edge {
             since: record.version.saturating_sub((!is_saved).into()),
             entries: vec![(*entry).clone()],
-            ..Edge::at(Reach::Old, record.version, anchor, record.time)
+            ..Edge::at(EdgeKind::Old, record.version, anchor, record.time)
         });
         if !is_saved && record.time < lost_until {
             (runs, edges) = (Vec::new(), Vec::new());
@@ -61,7 +61,7 @@ pub(super) fn old_edges(loose: &[Entry], tree: &Tree, anchor: Mark) -> Vec<Edge>
         let is_alone = changes().any(|it| it.entries[0].record.node == 0);
         let is_earlier = changes().all(|it| it.version <= limit);
         limit = changes().map(|it| it.since).fold(limit, u64::min);
-        let agrees = agreement(changes().map(|it| &it.entries[0]), tree);
+        let agrees = descends_from(changes().map(|it| &it.entries[0]), tree);
         is_earlier && agrees.unwrap_or(!(is_alone && (in_cluster || skips(run, tree))))
     };
     let mut runs: Vec<_> = runs.into_iter().rev().take_while(fits).collect();

@@ -1,21 +1,25 @@
 //! The history of all files: earlier versions, with time, node and author.
 //!
+//! The history is an append-only log that describes a graph, much like Git's. A vertex is a *state* of the tree,
+//! identified by a checksum. An *edge* leads from one state to the next, and holds a *record* for each file that it
+//! changes. The edges that lead to a tree are its *ancestors*, and the *tip* is the last state that this node has recorded.
+//!
 //! | module | task |
 //! |---|---|
 //! | `queue` | published trees that are not recorded yet |
-//! | `behind` | lets readers wait for them |
-//! | `covered`, `present` | let them do without most of the tree |
+//! | `lag` | makes readers wait until those are recorded |
+//! | `coverage`, `current_tree` | spare readers from loading the whole tree |
 //! | `writer` | the thread that records them |
 //! | `disk` | the log of this node, as that thread and the exchange use it |
 //! | `changes` | what happened to files, by one change or between two trees |
-//! | `keeper` | which versions are kept |
-//! | `recorder` | the edges that these make |
+//! | `selector` | which versions are kept |
+//! | `recorder` | turns the kept versions into edges |
 //! | `record`, `edge` | encoding of one version, and of one step from a state of the tree to the next |
 //! | `segments` | the files of the log, in the directory `history` next to the database |
-//! | `index`, `excerpt` | where its edges are, and the part of it that a question needs |
-//! | `retention`, `upkeep` | what leaves the log, and the work of indexing and pruning it |
-//! | `chain`, `loose` | the edges that led to a tree, and those made of the records of the earliest logs |
-//! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
+//! | `index`, `excerpt` | where each edge is stored, and reading only the edges that a query needs |
+//! | `retention`, `maintenance` | the retention policy; indexing and pruning |
+//! | `chain`, `loose` | the ancestry of a tree; edges for the records of release 0.1.0 |
+//! | `timeline`, `time_index` | what each path had in each version, and which version there was at a time |
 //! | `exchange`, `extent` | fetches the edges that other nodes have, and compares only what is new |
 //! | `peers`, `input`, `side_group`, `socket` | the connection to them, and requests of readers |
 //! | `forget` | removes a file, or the versions with a text, from the history of all nodes |
@@ -26,10 +30,10 @@
 //!
 //! The logs of all releases can be read. Those of 0.1.0 have no edges (`loose`), and those up to 0.1.3 no index.
 
-mod behind;
 mod chain;
 mod changes;
-mod covered;
+mod coverage;
+mod current_tree;
 mod disk;
 mod edge;
 mod excerpt;
@@ -40,22 +44,22 @@ pub mod forget;
 pub mod fuzzing;
 mod index;
 mod input;
-mod keeper;
+mod lag;
 mod loose;
-mod moments;
+mod maintenance;
 mod peers;
-mod present;
 mod queue;
 mod record;
 mod recorder;
 mod retention;
 mod segments;
+mod selector;
 mod side_group;
 mod socket;
 #[cfg(test)]
 mod tests;
+mod time_index;
 mod timeline;
-mod upkeep;
 mod writer;
 
 use std::{
@@ -76,21 +80,21 @@ use pmxcfs_core::{
     memdb::Tree,
 };
 
-use self::{
-    behind::{READ_TIMEOUT, Timeout},
-    forget::Answerer,
-    queue::Queue,
-    upkeep::Memo,
-    writer::Writer,
-};
 pub use self::{
+    current_tree::CurrentTree,
     edge::Log,
     excerpt::Changes,
     extent::Compared,
-    moments::Unplaced,
-    present::Present,
     record::Kind,
-    timeline::{Line, Listed, Origin, State, Timeline, TreeMark},
+    time_index::UnresolvedTime,
+    timeline::{ListedVersion, Origin, PathHistory, State, Timeline, TreeChecksum},
+};
+use self::{
+    forget::Responder,
+    lag::{READ_TIMEOUT, Timeout},
+    maintenance::SavedState,
+    queue::Queue,
+    writer::Writer,
 };
 pub use self::{
     record::{Event, Record},
@@ -98,7 +102,7 @@ pub use self::{
 };
 use crate::database::Scrubber;
 
-/// How long the end of the daemon waits until everything is recorded.
+/// How long the daemon waits at shutdown for pending changes to be recorded.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Directory of the history that belongs to a database.
@@ -106,18 +110,18 @@ fn directory(database: &Path) -> PathBuf {
     database.with_file_name("history")
 }
 
-/// For a step without which the history goes on: logs why it has failed.
-fn attempt<T>(what: &str, result: Result<T, impl Display>) -> Option<T> {
+/// Logs the failure of an optional step, and discards the error.
+fn log_failure<T>(what: &str, result: Result<T, impl Display>) -> Option<T> {
     let log = |error| tracing::debug!("history of files: cannot {what}: {error:#}");
     result.map_err(log).ok()
 }
 
-/// Records changes on a separate thread, which stops when this is dropped.
+/// The handle of the thread that records changes. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct History {
     dir: PathBuf,
     queue: Arc<Queue>,
-    answerer: Arc<OnceLock<Answerer>>,
+    responder: Arc<OnceLock<Responder>>,
     end: Receiver<()>,
 }
 
@@ -131,8 +135,8 @@ impl History {
         segments::create_directory(&dir)?;
         let queue = Arc::new(Queue::new(File::open(&dir)?));
         let (alive, end) = channel();
-        let answerer = Arc::default();
-        let writer = Writer::new(database, dir.clone(), limits, &queue, &answerer);
+        let responder = Arc::default();
+        let writer = Writer::new(database, dir.clone(), limits, &queue, &responder);
         thread::Builder::new()
             .name("pmxcfs-history".to_owned())
             .spawn(move || {
@@ -142,7 +146,7 @@ impl History {
         Ok(Self {
             dir,
             queue,
-            answerer,
+            responder,
             end,
         })
     }
@@ -156,7 +160,7 @@ impl History {
         backend: &Arc<dyn Backend>,
         scrubber: Scrubber,
     ) {
-        self.answerer.get_or_init(|| Answerer {
+        self.responder.get_or_init(|| Responder {
             backend: Arc::downgrade(backend),
             scrubber,
             node: node.to_owned(),
@@ -174,7 +178,7 @@ impl History {
         peers::start(&self.dir, Arc::clone(&self.queue))
     }
 
-    /// What must be notified of published trees.
+    /// The observer to attach to the backend.
     #[must_use]
     pub fn observer(&self) -> Arc<dyn Observer> {
         Arc::clone(&self.queue) as Arc<dyn Observer>
@@ -204,7 +208,7 @@ pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
     Ok(versions.map(|it| it.entry.record).collect())
 }
 
-/// Has the daemon fetch what other nodes have, if it runs in a cluster. Returns the IDs of the nodes that
+/// Asks the daemon to fetch what other nodes have, if it runs in a cluster. Returns the IDs of the nodes that
 /// did not answer.
 ///
 /// # Errors
@@ -215,7 +219,7 @@ pub fn fetch(database: &Path) -> io::Result<Vec<u32>> {
 
 /// What the other nodes had when the daemon last fetched from them.
 pub fn others(database: &Path) -> Compared {
-    Memo::read(&directory(database))
+    SavedState::read(&directory(database))
         .unwrap_or_default()
         .compared
 }
@@ -230,8 +234,8 @@ pub fn read(database: &Path, paths: &[&[u8]], changes: Changes<'_>) -> io::Resul
         return Ok(Log::default());
     };
     // If the wait times out, the reader gets what is recorded so far.
-    behind::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
-    let covered = covered::open(database).and_then(|file| covered::read(&file));
+    lag::wait(&opened, Timeout::new(&dir, READ_TIMEOUT))?;
+    let covered = coverage::open(database).and_then(|file| coverage::read(&file));
     let log = excerpt::read(&dir, paths, changes)?;
     Ok(Log { covered, ..log })
 }

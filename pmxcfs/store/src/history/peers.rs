@@ -18,10 +18,10 @@ use corosync_os::readiness::{Ready, wait_ready};
 use pmxcfs_client::clock;
 
 use super::{
-    attempt,
-    behind::{self, Timeout},
     exchange::{Body, EdgeStore, Exchange, Message, Output},
     input::Input,
+    lag::{self, Timeout},
+    log_failure,
     queue::Queue,
     socket,
 };
@@ -30,8 +30,8 @@ use crate::history::side_group::{self, SideEvent, SideReceiver, SideSender};
 const GROUP: &str = "pmxcfs_history_v1";
 /// After this time, joining the group and listening are tried again.
 const RETRY: Duration = Duration::from_millis(500);
-/// During long work, other nodes and readers learn at this interval that it goes on.
-const PULSE: Duration = Duration::from_secs(1);
+/// The interval of the heartbeat that other nodes and readers get during long work.
+const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long a reader waits for a fetch that makes no progress.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of readers that wait for the next fetch. Further ones read the log as it is.
@@ -88,7 +88,7 @@ impl Peers {
                 Output::Send(message) => {
                     if let Some(sender) = &self.sender {
                         let sent = sender.lock().unpoisoned().mcast(&message.encode());
-                        attempt("send to other nodes", sent);
+                        log_failure("send to other nodes", sent);
                     }
                 }
                 Output::Begun => self.served.append(&mut self.waiting),
@@ -96,7 +96,7 @@ impl Peers {
                     let silent: Vec<_> = silent.into_iter().flat_map(u32::to_le_bytes).collect();
                     for mut reader in self.served.drain(..) {
                         // The reader may have given up already.
-                        attempt("answer a reader", reader.write_all(&silent));
+                        log_failure("answer a reader", reader.write_all(&silent));
                     }
                 }
             }
@@ -104,13 +104,13 @@ impl Peers {
     }
 }
 
-/// Has the daemon fetch, and returns the nodes that did not answer.
+/// Asks the daemon to fetch, and returns the nodes that did not answer.
 pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
     // There is no daemon, or it is standalone.
     let Some(mut daemon) = socket::connect(dir)? else {
         return Ok(Vec::new());
     };
-    daemon.set_read_timeout(Some(PULSE))?;
+    daemon.set_read_timeout(Some(HEARTBEAT))?;
     let (mut silent, mut timeout) = (Vec::new(), Timeout::new(dir, FETCH_TIMEOUT));
     while let Err(error) = daemon.read_to_end(&mut silent) {
         if error.kind() != io::ErrorKind::WouldBlock || timeout.has_expired(clock::monotonic()) {
@@ -133,7 +133,7 @@ pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
         queue,
         group: None,
         sender: None,
-        pulse: (clock::monotonic(), [0; 64]),
+        heartbeat: (clock::monotonic(), [0; 64]),
     };
     let thread = thread::Builder::new().name("pmxcfs-peers".to_owned());
     thread.spawn(move || receiver.run()).map(drop)
@@ -146,8 +146,8 @@ struct Receiver {
     /// The connection to the group, with the ID of this node.
     group: Option<(u32, SideReceiver)>,
     sender: Option<Arc<Mutex<SideSender>>>,
-    /// The time of the last pulse, and how far the thread of the history had come.
-    pulse: (Instant, [u8; 64]),
+    /// The time of the last heartbeat, and the history thread's progress at that time.
+    heartbeat: (Instant, [u8; 64]),
 }
 
 impl Receiver {
@@ -160,7 +160,7 @@ impl Receiver {
                 let sender = self.sender.insert(Arc::new(Mutex::new(sender)));
                 self.queue.push(Input::Joined(node, Arc::clone(sender)));
             }
-            let is_working = self.pulse();
+            let is_working = self.heartbeat();
             let group = self.group.iter().map(|it| it.1.as_fd());
             let fds: Vec<_> = group
                 .chain(self.listener.iter().map(|it| it.as_fd()))
@@ -181,28 +181,28 @@ impl Receiver {
         }
     }
 
-    /// Says that this node is busy, if the thread of the history has worked for long and is not hanging. Returns whether
+    /// Sends a heartbeat, if the thread of the history has worked for long and is not hanging. Returns whether
     /// that thread has work.
-    fn pulse(&mut self) -> bool {
+    fn heartbeat(&mut self) -> bool {
         let (work, now) = (self.queue.work(), clock::monotonic());
         if work
             .flatten()
-            .is_some_and(|taken| now >= taken.max(self.pulse.0) + PULSE)
+            .is_some_and(|taken| now >= taken.max(self.heartbeat.0) + HEARTBEAT)
         {
             let progress = self.queue.progress();
-            if std::mem::replace(&mut self.pulse, (now, progress)).1 != progress {
-                behind::report_progress(&self.dir);
+            if std::mem::replace(&mut self.heartbeat, (now, progress)).1 != progress {
+                lag::report_progress(&self.dir);
                 let busy = Message::new(0, 0, Body::Busy);
                 // If the lock is taken, the answer is on its way.
                 if let Some(mut sender) = self.sender.as_ref().and_then(|it| it.try_lock().ok()) {
-                    attempt("send to other nodes", sender.mcast(&busy.encode()));
+                    log_failure("send to other nodes", sender.mcast(&busy.encode()));
                 }
             }
         }
         work.is_some()
     }
 
-    /// Returns whether the connection is still there.
+    /// Queues the received events. Returns whether the connection is still open.
     fn receive(&mut self) -> bool {
         let Some((own, group)) = &mut self.group else {
             return false;
@@ -218,7 +218,7 @@ impl Receiver {
                     let is_for_us = |it: &Message| from != *own && [0, *own].contains(&it.to);
                     if let Some(message) = Message::decode(bytes).ok().filter(is_for_us) {
                         if matches!(message.body, Body::Part(_) | Body::Give(..) | Body::Busy) {
-                            behind::report_progress(&self.dir);
+                            lag::report_progress(&self.dir);
                         }
                         self.queue.push(Input::Message(from, message, size));
                     }

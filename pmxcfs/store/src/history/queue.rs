@@ -1,4 +1,4 @@
-//! What the thread of the history has not handled yet: published trees, and input for the exchange.
+//! The work queue of the history thread: published trees, and input for the exchange.
 
 use std::{
     fs::File,
@@ -15,9 +15,9 @@ use pmxcfs_core::{
 };
 
 use super::{
-    behind::{self, RoundNumber},
-    changes::{Between, Made, Published},
+    changes::{Published, SeenChange, Transition},
     input::Input,
+    lag::{self, BatchNumber},
 };
 
 /// Limits of the queue: the number of changes, and the bytes of file content that they keep in memory. Beyond either
@@ -29,7 +29,7 @@ pub(super) const BYTES_MAX: usize = 32 << 20;
 const STEPS_MAX: usize = 16;
 /// Once the queue exceeds a limit divided by this, the thread starts at once instead of waiting for more changes.
 const EARLY: usize = 64;
-/// Most inputs that wait. The exchange copes with lost ones.
+/// The maximum number of queued inputs. The exchange copes with lost ones.
 const INPUTS_MAX: usize = 1024;
 /// How long changes are collected: waking the thread for each of them would slow their writers down.
 const GATHER: Duration = Duration::from_millis(250);
@@ -40,25 +40,25 @@ pub(crate) struct State {
     changes: usize,
     bytes: usize,
     inputs: Vec<Input>,
-    /// The round that the steps belong to, and the one that was taken but is not in the log yet.
-    round: RoundNumber,
-    recording: Option<RoundNumber>,
-    /// Since when the thread of the history works on what it has taken.
+    /// The batch that the steps belong to, and the one that was taken but is not in the log yet.
+    batch: BatchNumber,
+    recording: Option<BatchNumber>,
+    /// When the history thread took its current work.
     taken: Option<Instant>,
     closed: bool,
 }
 
 impl State {
-    fn add(&mut self, old: &Arc<Tree>, new: &Arc<Tree>, between: Between) {
+    fn add(&mut self, old: &Arc<Tree>, new: &Arc<Tree>, between: Transition) {
         let (old, new) = (Arc::clone(old), Arc::clone(new));
         let is_full = self.steps.len() >= STEPS_MAX;
         let Some(last) = self.steps.last_mut() else {
             return self.steps.push(Published { old, new, between });
         };
         match (&mut last.between, between) {
-            (Between::Changes(made), Between::Changes(more)) => made.extend(more),
-            (Between::TooMany, Between::TooMany) => {}
-            (last, _) if is_full => *last = Between::Transfer,
+            (Transition::Changes(made), Transition::Changes(more)) => made.extend(more),
+            (Transition::TooMany, Transition::TooMany) => {}
+            (last, _) if is_full => *last = Transition::Transfer,
             (_, between) => return self.steps.push(Published { old, new, between }),
         }
         last.new = new;
@@ -72,14 +72,14 @@ impl State {
     }
 }
 
-/// Follows the published trees and never makes their publisher wait.
+/// An observer of published trees that never blocks their publisher.
 #[derive(Debug)]
 pub(super) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
     /// The directory of the log.
     dir: File,
-    /// The kernel's account of how long the thread of the history has run.
+    /// The kernel's scheduler statistics of the history thread.
     schedstat: OnceLock<File>,
 }
 
@@ -93,24 +93,24 @@ impl Queue {
         }
     }
 
-    /// Call this on the thread of the history.
+    /// Opens the statistics of the calling thread, which must be the history thread.
     pub(super) fn watch_this_thread(&self) {
         if let Ok(file) = File::open("/proc/thread-self/schedstat") {
             self.schedstat.get_or_init(|| file);
         }
     }
 
-    /// `None` if the thread of the history has nothing to do. Otherwise since when it works, if it has begun.
+    /// `None` if the thread of the history has nothing to do. Otherwise the start of its current work, if it has begun.
     pub(super) fn work(&self) -> Option<Option<Instant>> {
         let state = self.lock();
         (state.taken.is_some() || !state.inputs.is_empty()).then_some(state.taken)
     }
 
-    /// Changes whenever the thread of the history runs, but not while it hangs.
+    /// An opaque value that changes whenever the history thread runs, but not while it hangs.
     pub(super) fn progress(&self) -> [u8; 64] {
         let mut text = [0; 64];
         if let Some(file) = self.schedstat.get() {
-            super::attempt("watch its thread", file.read_at(&mut text, 0));
+            super::log_failure("watch its thread", file.read_at(&mut text, 0));
         }
         text
     }
@@ -134,8 +134,8 @@ impl Queue {
             return None;
         }
         if !state.steps.is_empty() {
-            state.recording = Some(state.round);
-            state.round += 1;
+            state.recording = Some(state.batch);
+            state.batch += 1;
         }
         (state.changes, state.bytes) = (0, 0);
         state.taken = Some(clock::monotonic());
@@ -158,11 +158,11 @@ impl Queue {
         self.lock().closed
     }
 
-    /// Everything that was taken is in the log.
+    /// Tells readers that everything that was taken is in the log.
     pub(super) fn recorded(&self) {
-        let round = self.lock().recording.take();
-        if let Some(round) = round {
-            behind::announce(&self.dir, round, false);
+        let batch = self.lock().recording.take();
+        if let Some(batch) = batch {
+            lag::announce(&self.dir, batch, false);
         }
     }
 
@@ -181,7 +181,7 @@ impl Observer for Queue {
         let written = changes.iter().filter_map(|it| it.change.upsert.as_ref());
         let bytes = written.map(|entry| entry.size() as usize).sum::<usize>();
         let seen = clock::unix_seconds_u32();
-        let made = changes.iter().map(|applied| Made {
+        let made = changes.iter().map(|applied| SeenChange {
             change: applied.change.clone(),
             author: applied.author,
             seen,
@@ -191,13 +191,13 @@ impl Observer for Queue {
         state.changes += changes.len();
         state.bytes += bytes;
         let between = match step {
-            Step::Replaced => Between::Transfer,
-            _ if state.changes > CHANGES_MAX || state.bytes > BYTES_MAX => Between::TooMany,
-            _ => Between::Changes(made.collect()),
+            Step::Replaced => Transition::Transfer,
+            _ if state.changes > CHANGES_MAX || state.bytes > BYTES_MAX => Transition::TooMany,
+            _ => Transition::Changes(made.collect()),
         };
         state.add(old, new, between);
         if was_idle {
-            behind::announce(&self.dir, state.round, true);
+            lag::announce(&self.dir, state.batch, true);
         }
         if was_idle || state.is_urgent() && !was_urgent {
             self.changed.notify_one();

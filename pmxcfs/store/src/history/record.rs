@@ -1,12 +1,12 @@
 //! The records of the log, and how they are found in damaged files.
 //!
-//! Each record starts with a mark, its length and a CRC-32. After a damaged record, reading resumes at
-//! the next mark that starts an intact one.
+//! Each record starts with a magic number, its length and a CRC-32. After a damaged record, reading resumes at
+//! the next magic number that starts an intact one.
 //!
 //! # Layout
 //!
 //! ```text
-//!  0  4     mark: f1 68 76, then 31 for a record or 32 for an edge
+//!  0  4     magic: f1 68 76, then 31 for a record or 32 for an edge
 //!  4  u32   length of the payload
 //!  8  u32   CRC-32 of the payload
 //! 12        payload
@@ -38,7 +38,7 @@ use pmxcfs_core::{
 };
 
 /// First bytes of each frame. The next one says what it holds.
-const MARK: [u8; 3] = *b"\xf1hv";
+const MAGIC: [u8; 3] = *b"\xf1hv";
 const RECORD: u8 = b'1';
 /// The frame of an edge. Older readers skip it as damage.
 pub(super) const EDGE: u8 = b'2';
@@ -53,15 +53,15 @@ const GAP: &[u8] = b"\0";
 /// A gap that is "moved" to one of these stands for a version that was forgotten. No file has such a path.
 const ERASED: &[u8] = b"\0";
 const ERASED_CREATION: &[u8] = b"\0new";
-/// Most bytes of a record besides the content of the file: two paths, each as long as a tree of
+/// The maximum size of a record without the content of the file: two paths, each as long as a tree of
 /// usual depth allows.
 const HEAD_MAX: usize = 1 << 20;
 /// Reading a file stops after this many bytes of frames with a wrong checksum. File content that looks like records
 /// must not keep a reader busy.
 const DAMAGED_MAX: usize = 256 << 20;
-/// Most items of a list.
+/// The maximum length of a list.
 const LIST_MAX: usize = 1 << 15;
-/// About so many bytes of a record are neither its path nor its content.
+/// The approximate size of a record without its path and content.
 const OVERHEAD: usize = 48;
 
 /// What happened to a file.
@@ -109,7 +109,7 @@ pub struct Record {
     pub event: Event,
 }
 
-/// What a record stands for.
+/// The kind of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A version that has replaced another, or a removal.
@@ -142,7 +142,7 @@ impl Entry {
         }
     }
 
-    /// The same change, without what it did and who made it.
+    /// A gap in place of this record: the same path and version, without content or author.
     pub(super) fn omitted(mut self) -> Self {
         self.record.author = None;
         (self.kind, self.record.event) = (Kind::Gap, Event::Removed { to: None });
@@ -151,11 +151,11 @@ impl Entry {
 
     /// Replaces a version with a gap that says it was forgotten.
     pub(super) fn erase(&mut self) {
-        let mark = match self.kind {
+        let marker = match self.kind {
             Kind::Creation => ERASED_CREATION,
             Kind::Version | Kind::Gap => ERASED,
         };
-        let to = Some(Bytes::from_static(mark));
+        let to = Some(Bytes::from_static(marker));
         (self.kind, self.record.event) = (Kind::Gap, Event::Removed { to });
     }
 
@@ -301,9 +301,9 @@ pub(super) fn fingerprint(data: &Bytes) -> Fingerprint {
     (data.len(), crc32fast::hash(data))
 }
 
-/// Appends what `fill` writes, with its mark, length and checksum.
+/// Appends what `fill` writes, with its magic number, length and checksum.
 pub(super) fn put_frame(out: &mut Vec<u8>, format: u8, fill: impl FnOnce(&mut Vec<u8>)) {
-    out.put_slice(&MARK);
+    out.put_slice(&MAGIC);
     out.put_u8(format);
     let head = out.len();
     out.put_u64_le(0);
@@ -314,12 +314,12 @@ pub(super) fn put_frame(out: &mut Vec<u8>, format: u8, fill: impl FnOnce(&mut Ve
     out[head + 4..start].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// The mark, length and checksum of a frame.
+/// The magic number, length and checksum of a frame.
 pub(super) type Head = [u8; 12];
 
 /// The length of the payload after a head, and whether it is that of an edge.
 pub(super) fn frame_after(head: &Head) -> Option<(u32, bool)> {
-    let [format, a, b, c, d, ..] = *head.strip_prefix(&MARK)? else {
+    let [format, a, b, c, d, ..] = *head.strip_prefix(&MAGIC)? else {
         return None;
     };
     Some((u32::from_le_bytes([a, b, c, d]), format == EDGE))
@@ -386,7 +386,7 @@ impl Frames {
     /// The frame at the current position, and its length.
     fn first(&mut self) -> Option<(Frame, usize)> {
         let mut reader = Reader::new(self.rest.clone());
-        let format = reader.array::<4>().ok().filter(|it| it[..3] == MARK)?[3];
+        let format = reader.array::<4>().ok().filter(|it| it[..3] == MAGIC)?[3];
         let (len, sum) = (size_of_field(reader.u32().ok()?), reader.u32().ok()?);
         let is_possible = len <= HEAD_MAX + size_of_field(MAX_FILE_SIZE);
         let bytes = is_possible.then(|| reader.take(len).ok()).flatten()?;
@@ -412,8 +412,8 @@ impl Iterator for Frames {
             return None;
         }
         let (frame, len) = self.first().unwrap_or_else(|| {
-            let mut starts = self.rest[1..].windows(MARK.len());
-            let start = starts.position(|bytes| bytes == MARK);
+            let mut starts = self.rest[1..].windows(MAGIC.len());
+            let start = starts.position(|bytes| bytes == MAGIC);
             (Frame::Damage, start.map_or(self.rest.len(), |at| at + 1))
         });
         self.rest.advance(len);
@@ -501,7 +501,7 @@ mod tests {
     fn content_like_records_costs_limited_time() {
         // Each mark announces a record of half a megabyte.
         let len = (1u32 << 19).to_le_bytes();
-        let head = [&MARK[..], &[RECORD], &len, &[0; 4]].concat();
+        let head = [&MAGIC[..], &[RECORD], &len, &[0; 4]].concat();
         let mut records = Frames::new(head.repeat(1 << 20).into());
         assert!(records.all(|frame| frame == Frame::Damage));
         assert!(records.damaged < DAMAGED_MAX + (1 << 20));

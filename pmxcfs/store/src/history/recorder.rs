@@ -7,21 +7,21 @@ use pmxcfs_core::{memdb::Tree, merge::paths::is_status};
 
 use super::{
     chain::Chain,
-    changes::{Between, FileChange, Made, Published, advance, descends, difference, redo},
-    edge::{ENTRIES_MAX, Edge, Log, Mark, Reach, agreement, aside, mark_of},
-    keeper::{Keeper, saved},
+    changes::{FileChange, Published, SeenChange, Transition, advance, descends, difference, redo},
+    edge::{Checksum, ENTRIES_MAX, Edge, EdgeKind, Log, checksum_of, descends_from, orphan_edges},
     record::{Entry, Event, Kind, Record},
+    selector::{Selector, saved},
 };
 
-/// Most bytes of content that are recorded when another tree replaces the whole tree. The old database
+/// The maximum size of the content that is recorded when another tree replaces the whole tree. The old database
 /// is backed up then, if it had changes that other nodes lack.
 const TRANSFER_MAX: usize = 16 << 20;
 /// An edge is closed when it has left out the changes of so many files.
 const OMITTED_MAX: usize = 256;
 
-/// What is to be written.
+/// The edges to write in one go.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct Batch {
     pub(super) edges: Vec<Edge>,
     /// The edge for the changes since the last one that has a record. It is provisional: a later edge includes
     /// and replaces it.
@@ -30,12 +30,13 @@ pub(super) struct Round {
     pub(super) lost: u64,
 }
 
+/// The state machine that follows the published trees, and collects their edges.
 #[derive(Debug)]
 pub(super) struct Recorder {
     pub(super) tree: Arc<Tree>,
-    pub(super) mark: Mark,
-    pub(super) keeper: Keeper,
-    round: Round,
+    pub(super) checksum: Checksum,
+    pub(super) selector: Selector,
+    batch: Batch,
     is_open_written: bool,
 }
 
@@ -44,19 +45,20 @@ impl Recorder {
     pub(super) fn can_continue(end: &Log, tree: &Tree) -> bool {
         let tip = end.tip().filter(|tip| tip.version <= tree.root().version);
         tip.is_none_or(|tip| {
-            tip.after == mark_of(tree) || agreement(Chain::to(end, tip).entries(), tree).is_some()
+            tip.after == checksum_of(tree)
+                || descends_from(Chain::to(end, tip).entries(), tree).is_some()
         })
     }
 
     /// Continues a log with the tree that the daemon starts with.
     pub(super) fn new(log: &Log, tree: Arc<Tree>, now: u32) -> Self {
-        let (mark, version) = (mark_of(&tree), tree.root().version);
-        let start = Edge::at(Reach::Start, version, mark, now);
+        let (checksum, version) = (checksum_of(&tree), tree.root().version);
+        let start = Edge::at(EdgeKind::Start, version, checksum, now);
         let first = match log.tip().filter(|tip| tip.version <= version) {
-            Some(tip) if tip.after == mark => None,
-            Some(tip) if agreement(Chain::to(log, tip).entries(), &tree) == Some(true) => {
+            Some(tip) if tip.after == checksum => None,
+            Some(tip) if descends_from(Chain::to(log, tip).entries(), &tree) == Some(true) => {
                 Some(Edge {
-                    reach: Reach::Gap,
+                    kind: EdgeKind::Gap,
                     since: tip.version,
                     before: tip.after,
                     ..start
@@ -66,11 +68,11 @@ impl Recorder {
         };
         Self {
             tree,
-            mark,
-            keeper: Keeper::default(),
-            round: Round {
+            checksum,
+            selector: Selector::default(),
+            batch: Batch {
                 edges: Vec::from_iter(first),
-                ..Round::default()
+                ..Batch::default()
             },
             is_open_written: false,
         }
@@ -79,7 +81,7 @@ impl Recorder {
     /// `steady` is for measuring ages, `now` is the time of day.
     pub(super) fn follow(&mut self, step: Published, steady: u64, now: u32) {
         self.jump(&step.old, false, now);
-        if let Between::Changes(changes) = &step.between {
+        if let Transition::Changes(changes) = &step.between {
             let mut tree = (*self.tree).clone();
             for made in changes {
                 self.change(&mut tree, made, steady);
@@ -87,15 +89,15 @@ impl Recorder {
             self.tree = Arc::new(tree);
         }
         self.gather(steady);
-        self.jump(&step.new, matches!(step.between, Between::TooMany), now);
+        self.jump(&step.new, matches!(step.between, Transition::TooMany), now);
     }
 
-    fn change(&mut self, tree: &mut Tree, made: &Made, steady: u64) {
+    fn change(&mut self, tree: &mut Tree, made: &SeenChange, steady: u64) {
         let root = made.change.root;
         // A save skips the versions of its temporary file, during which the old file was still there.
         let since = tree.root().version.max(root.version.saturating_sub(1));
         let changes = redo(tree, &made.change);
-        let after = advance(self.mark, &changes);
+        let after = advance(self.checksum, &changes);
         // Programs can set the time of a file, which becomes that of the change.
         let is_touch = |it: &FileChange| {
             let both = it.before.as_ref().zip(it.after.as_ref());
@@ -107,16 +109,16 @@ impl Recorder {
         };
         let edge = Edge {
             since,
-            before: std::mem::replace(&mut self.mark, after),
+            before: std::mem::replace(&mut self.checksum, after),
             seen: made.seen,
-            ..Edge::at(Reach::Changes, root.version, after, time)
+            ..Edge::at(EdgeKind::Changes, root.version, after, time)
         };
-        self.keeper.change(edge, &changes, made, steady);
+        self.selector.change(edge, &changes, made, steady);
     }
 
-    /// Collects the keeper's edges. An edge that records no version of a file is joined with the next one.
+    /// Collects the selector's edges. An edge that records no version of a file is joined with the next one.
     fn gather(&mut self, steady: u64) {
-        for mut edge in self.keeper.take_edges(steady) {
+        for mut edge in self.selector.take_edges(steady) {
             if edge.before == edge.after && edge.entries.is_empty() {
                 continue;
             }
@@ -125,38 +127,38 @@ impl Recorder {
             // whose time is not checked against other clocks.
             let is_status = edge.before == edge.after;
             let ends_before = |open: &mut Edge| is_status && open.before != open.after;
-            self.round
+            self.batch
                 .edges
-                .extend(self.round.open.take_if(ends_before));
-            if let Some(open) = self.round.open.take() {
+                .extend(self.batch.open.take_if(ends_before));
+            if let Some(open) = self.batch.open.take() {
                 (edge.since, edge.before) = (open.since, open.before);
                 edge.entries = joined(open.entries, edge.entries);
             }
             if has_version || edge.entries.len() >= OMITTED_MAX {
-                self.round.edges.push(edge);
+                self.batch.edges.push(edge);
             } else {
-                (self.round.open, self.is_open_written) = (Some(edge), false);
+                (self.batch.open, self.is_open_written) = (Some(edge), false);
             }
         }
     }
 
-    /// Goes on with another tree. `is_later`: it is known to descend from the present one.
+    /// Continues with another tree, recording only the difference. `is_later`: it is known to descend from the present one.
     fn jump(&mut self, new: &Arc<Tree>, is_later: bool, now: u32) {
         let old = std::mem::replace(&mut self.tree, Arc::clone(new));
         let changes = difference(&old, new);
-        let before = self.mark;
-        self.mark = advance(before, &changes);
+        let before = self.checksum;
+        self.checksum = advance(before, &changes);
         for change in &changes {
-            self.keeper.forget(&change.path);
+            self.selector.forget(&change.path);
         }
-        if before == self.mark && changes.iter().all(|it| it.after.is_some()) {
+        if before == self.checksum && changes.iter().all(|it| it.after.is_some()) {
             return;
         }
-        self.round.edges.extend(self.round.open.take());
+        self.batch.edges.extend(self.batch.open.take());
         let (since, root) = (old.root().version, new.root());
         let is_later = is_later || descends(&old, new);
-        let (mut entries, mut room, lost) = (Vec::new(), TRANSFER_MAX, self.round.lost);
-        // The replaced versions get the room first, since the new ones are still in the tree.
+        let (mut entries, mut room, lost) = (Vec::new(), TRANSFER_MAX, self.batch.lost);
+        // The replaced versions have priority, since the new ones are still in the tree.
         let replaced = changes.iter().filter_map(|it| {
             let before = it.before.as_ref().filter(|it| !it.is_dir())?;
             Some(saved(&it.path, before, since))
@@ -169,18 +171,22 @@ impl Recorder {
                     room = left;
                     entries.push(entry);
                 }
-                _ => self.round.lost += 1,
+                _ => self.batch.lost += 1,
             }
         }
-        let start = Edge::at(Reach::Start, root.version, self.mark, now);
+        let start = Edge::at(EdgeKind::Start, root.version, self.checksum, now);
         if !is_later {
-            self.keeper = Keeper::default();
-            self.round.edges.extend(aside(entries));
-            return self.round.edges.push(start);
+            self.selector = Selector::default();
+            self.batch.edges.extend(orphan_edges(entries));
+            return self.batch.edges.push(start);
         }
-        let is_whole = lost == self.round.lost;
-        self.round.edges.push(Edge {
-            reach: if is_whole { Reach::Jump } else { Reach::Gap },
+        let is_whole = lost == self.batch.lost;
+        self.batch.edges.push(Edge {
+            kind: if is_whole {
+                EdgeKind::Jump
+            } else {
+                EdgeKind::Gap
+            },
             since,
             before,
             entries,
@@ -188,31 +194,36 @@ impl Recorder {
         });
     }
 
-    pub(super) fn take_round(&mut self) -> Round {
-        let mut round = std::mem::take(&mut self.round);
-        self.round.open.clone_from(&round.open);
-        if std::mem::replace(&mut self.is_open_written, true) && round.edges.is_empty() {
-            round.open = None;
+    pub(super) fn take_batch(&mut self) -> Batch {
+        let mut batch = std::mem::take(&mut self.batch);
+        self.batch.open.clone_from(&batch.open);
+        if std::mem::replace(&mut self.is_open_written, true) && batch.edges.is_empty() {
+            batch.open = None;
         }
-        round
+        batch
     }
 
-    /// Ends the open edge, so that the present state stays one of the chain.
-    pub(super) fn close(&mut self) -> Round {
-        self.round.edges.extend(self.round.open.take());
-        self.take_round()
+    /// Closes the open edge, so that the current state stays in the chain.
+    pub(super) fn close(&mut self) -> Batch {
+        self.batch.edges.extend(self.batch.open.take());
+        self.take_batch()
     }
 
     /// Continues after a failed write. What followed the edge `last` may be missing from the log, so
     /// the next edge is a gap.
     pub(super) fn resume(&mut self, last: Option<&Edge>, now: u32) {
-        let mut edge = Edge::at(Reach::Start, self.tree.root().version, self.mark, now);
+        let mut edge = Edge::at(
+            EdgeKind::Start,
+            self.tree.root().version,
+            self.checksum,
+            now,
+        );
         if let Some(last) = last {
-            (edge.reach, edge.since, edge.before) = (Reach::Gap, last.version, last.after);
+            (edge.kind, edge.since, edge.before) = (EdgeKind::Gap, last.version, last.after);
         }
-        self.keeper.forget_contents();
-        self.round = Round::default();
-        self.round.edges.push(edge);
+        self.selector.forget_contents();
+        self.batch = Batch::default();
+        self.batch.edges.push(edge);
     }
 }
 
@@ -229,7 +240,7 @@ fn joined(gaps: Vec<Entry>, later: Vec<Entry>) -> Vec<Entry> {
     gaps.into_values().chain(rest).collect()
 }
 
-/// The record of what a path has after a jump.
+/// The record of a path's content after a jump.
 fn arrival(change: &FileChange, tree: &Tree) -> Option<Entry> {
     let (root, path) = (tree.root(), &change.path);
     let Some(after) = &change.after else {

@@ -1,15 +1,15 @@
-//! Decides what leaves the log. Free of I/O.
+//! The retention policy: which parts of the log are pruned. Free of I/O.
 //!
-//! First go the older samples of files that change all the time. Then whole edges go, in the order of their changes,
+//! Old samples of frequently changing files are pruned first. Whole edges follow, in the order of their changes,
 //! whether this node has recorded or fetched them.
 //!
-//! 1. Samples leave first, if they take more than a sixteenth of the size limit or the log is full. Samples are the
+//! 1. Samples are pruned if they take more than a sixteenth of the size limit or the log is full. Samples are the
 //!    versions of status files, and those in a series of at least 30 changes without a pause of two hours, except at
 //!    its ends. The files with the most bytes lose their oldest samples, until a thirty-second of the limit is left, or
 //!    half of that in a full log. Gaps take their place.
-//! 2. Edges leave if their change is more than the age limit before a change that is itself a period old, so a clock
-//!    that jumps ahead does not empty the log. From a full log, more leave until a sixteenth is free. Those that led to
-//!    the tree leave in the order of their versions, so a wrong clock cannot drop a recent change. A start then says
+//! 2. Edges are pruned if their change is more than the age limit before a change that is itself a period old, so a clock
+//!    that jumps ahead does not empty the log. From a full log, more are pruned until a sixteenth is free. Ancestors of
+//!    the tree are pruned in the order of their versions, so a wrong clock cannot drop a recent change. A start then says
 //!    since when the tree had the first state that is left.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,18 +18,18 @@ use bytes::Bytes;
 use pmxcfs_core::merge::paths::is_status;
 
 use super::{
-    edge::{Edge, Point, Reach},
+    edge::{Edge, EdgeKind, Point},
     segments::Limits,
 };
 
-/// A file changes all the time if it has so many changes in a row, without a pause of so many seconds.
+/// A file counts as frequently changing after this many changes in a row, without a pause of this many seconds.
 pub(super) const SERIES_MIN: usize = 30;
 const PAUSE_MAX: u32 = 2 * 3600;
 
 /// Identifies an edge in the index.
 pub(super) type Id = i64;
 
-/// What the index has of an edge. The loose records of a segment count as one edge with version 0.
+/// The index's row for an edge. The loose records of a segment count as one edge with version 0.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Indexed {
     pub(super) id: Id,
@@ -41,10 +41,10 @@ pub(super) struct Indexed {
     /// The same, if it is an edge of changes.
     pub(super) changes_since: Option<u64>,
     /// Whether it led to the tree.
-    pub(super) is_past: bool,
+    pub(super) is_ancestor: bool,
 }
 
-/// What one edge has of one path.
+/// A summary of one edge's records of one path.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Change {
     pub(super) edge: Id,
@@ -56,7 +56,7 @@ pub(super) struct Change {
     pub(super) is_lasting: bool,
 }
 
-/// Those changes of a file, by version, that are only samples of something that changes all the time.
+/// Those changes of a file, by version, that are only samples of frequently changing content.
 pub(super) fn samples(path: &[u8], mut changes: Vec<Change>) -> Vec<Change> {
     if !is_status(path) {
         let series = changes.chunk_by(|one, next| one.time.abs_diff(next.time) <= PAUSE_MAX);
@@ -72,15 +72,15 @@ pub(super) fn samples(path: &[u8], mut changes: Vec<Change>) -> Vec<Change> {
     changes
 }
 
-/// What is to be removed from the log.
+/// The edges and samples to prune.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) dropped: BTreeSet<Id>,
-    /// For each edge, the paths whose samples leave it, and whether a gap takes their place.
+    /// For each edge, the paths whose samples are pruned from it, and whether a gap takes their place.
     pub(super) thinned: BTreeMap<Id, BTreeMap<Bytes, bool>>,
     /// The bytes that each of those edges loses.
     freed: BTreeMap<Id, u64>,
-    /// Says since when the tree had the state with which the log then begins.
+    /// The start edge for the state with which the pruned log begins.
     pub(super) start: Option<Edge>,
 }
 
@@ -115,13 +115,13 @@ impl Plan {
             }
             left -= plan.left(edge);
             plan.dropped.insert(edge.id);
-            if edge.is_past && edge.end.0 > 0 {
+            if edge.is_ancestor && edge.end.0 > 0 {
                 cut = Some((edge.end, date));
             }
         }
-        if let Some(((version, mark), date)) = cut {
+        if let Some(((version, checksum), date)) = cut {
             plan.cut(edges, version);
-            let start = Edge::at(Reach::Start, version, mark, date);
+            let start = Edge::at(EdgeKind::Start, version, checksum, date);
             plan.start = Some(Edge {
                 is_copy: true,
                 ..start
@@ -134,12 +134,12 @@ impl Plan {
         self.dropped.contains(&edge) || self.thinned.contains_key(&edge)
     }
 
-    /// Whether it may thin away an edge of the past that another one overlaps, which happens around a hole. The first may be
+    /// Whether it may thin away an ancestor that another one overlaps, which happens around a hole. The first may be
     /// the only way to a third. `edges`: the whole log by version.
     pub(super) fn thins_overlap(&self, edges: &[Indexed]) -> bool {
         let past = edges
             .iter()
-            .filter(|it| it.is_past && !self.dropped.contains(&it.id));
+            .filter(|it| it.is_ancestor && !self.dropped.contains(&it.id));
         let mut spans = BTreeMap::<_, bool>::new();
         for (since, edge) in past.filter_map(|it| it.changes_since.zip(Some(it))) {
             let paths = self.thinned.get(&edge.id);
@@ -184,10 +184,10 @@ impl Plan {
         }
     }
 
-    /// Drops the rest of the past up to a version, and the bridges that lead across it.
+    /// Drops the remaining ancestors up to a version, and the bridges that span it.
     fn cut(&mut self, edges: &[Indexed], version: u64) {
         let leaves = |edge: &&Indexed| match edge.end.0 <= version {
-            true => edge.is_past,
+            true => edge.is_ancestor,
             false => edge.missed_since.is_some_and(|since| since < version),
         };
         self.dropped
@@ -200,7 +200,7 @@ impl Plan {
 fn dated(edges: &[Indexed], now: u32) -> Vec<(u32, &Indexed)> {
     let mut latest = None;
     let mut dated = Vec::from_iter(edges.iter().map(|edge| {
-        if !edge.is_past {
+        if !edge.is_ancestor {
             return (edge.time.min(now), edge);
         }
         let date = match latest {
@@ -230,7 +230,7 @@ mod tests {
             time: *time,
             missed_since: None,
             changes_since: None,
-            is_past: true,
+            is_ancestor: true,
         }));
         Plan::new(&edges, &[], LIMITS, now).dropped.len()
     }

@@ -21,11 +21,11 @@ use super::{
 const STEPS: u64 = 16;
 /// A segment is closed at this size, in bytes. Every reader reads the last one as a whole.
 const SEGMENT_MAX: u64 = 256 << 10;
-/// About so many bytes of the log are read at once, if that need not be all.
+/// The approximate number of bytes that are read at once, unless the whole log is needed.
 pub(super) const BATCH: u64 = 4 << 20;
 /// This much space, in bytes, is left to the database.
 const ROOM_MIN: u64 = 64 << 20;
-/// Records are written when so many bytes are waiting, or at the end of a round.
+/// Records are written when so many bytes are waiting, or at the end of a batch.
 const BUFFER_MAX: usize = 1 << 20;
 
 /// How much of the history is kept.
@@ -70,7 +70,7 @@ impl Limits {
     }
 }
 
-/// A segment at one moment.
+/// The metadata of a segment's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stat {
     pub(super) number: u64,
@@ -87,7 +87,7 @@ struct Segment {
     open_at: Option<u64>,
 }
 
-/// Appends records.
+/// The writer of the segments.
 #[derive(Debug)]
 pub(super) struct Segments {
     dir: PathBuf,
@@ -157,7 +157,7 @@ pub(super) fn are_intact(dir: &Path, files: &[Stat]) -> io::Result<bool> {
     Ok(found.starts_with(closed) && next == Some(last.number))
 }
 
-/// A segment that was deleted is empty.
+/// The content of a segment; empty if it was deleted.
 pub(super) fn content(dir: &Path, number: u64) -> io::Result<Bytes> {
     let content = if_found(fs::read(path(dir, number)))?;
     Ok(content.unwrap_or_default().into())
@@ -217,7 +217,7 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}{SUFFIX}"))
 }
 
-/// Fails if the file system of a file has only the room that is left to the database.
+/// Fails if the file system of a file has only the space that is reserved for the database.
 pub(super) fn check_room(file: &File) -> io::Result<()> {
     match files::free_bytes(fstatvfs(file)?) < ROOM_MIN {
         true => Err(io::ErrorKind::StorageFull.into()),
@@ -280,7 +280,7 @@ impl Segments {
         Ok(begun)
     }
 
-    /// Writes what was appended. Its last `len` bytes are an edge that [`Segments::reopen`] takes back.
+    /// Writes what was appended. Its last `len` bytes are a provisional edge, which [`Segments::reopen`] discards.
     pub(super) fn flush_open(&mut self, len: u64) -> io::Result<()> {
         self.flush()?;
         if let Some(current) = &mut self.current {
@@ -289,7 +289,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Has the next edge written over the open one, so that a busy file does not fill the log.
+    /// Makes the next edge overwrite the open one, so that a busy file does not fill the log.
     pub(super) fn reopen(&mut self) {
         if let Some(current) = &mut self.current {
             let len = current.open_at.take().unwrap_or(current.len);

@@ -1,4 +1,4 @@
-//! A process group next to the two of the protocol, with its own connection. Other daemons never see it.
+//! A process group in addition to the two of the replication protocol, with its own connection. Other daemons never see it.
 
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -7,7 +7,7 @@ use corosync_client::client::cpg;
 use pmxcfs_client::corosync::{self, RESPONSE_TIMEOUT};
 use pmxcfs_core::group::GroupError;
 
-/// How often a message is offered to a busy daemon.
+/// How often sending is tried while Corosync is busy.
 const ATTEMPTS: u32 = 10;
 
 #[derive(Debug)]

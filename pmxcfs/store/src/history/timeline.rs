@@ -12,11 +12,11 @@ use pmxcfs_core::{
 
 use super::{
     chain::{Chain, Hole},
-    edge::{Edge, Log, Mark, Reach, agreement, mark_of, path_in},
-    keeper::{FILL_TIME, saved},
+    edge::{Checksum, Edge, EdgeKind, Log, checksum_of, descends_from, path_in},
     loose::PAUSE_MIN,
-    moments::{Moments, Unplaced},
     record::{Entry, Event, Kind, Record},
+    selector::{FILL_TIME, saved},
+    time_index::{TimeIndex, UnresolvedTime},
 };
 
 /// What a path had in a version of the tree.
@@ -28,14 +28,14 @@ pub enum State<'a> {
     Absent,
     /// A version that was left out.
     Lost,
-    /// The log does not tell.
+    /// The log has no evidence.
     Unknown,
 }
 
 /// How a record is related to the present tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// The record is part of the tree's past.
+    /// The record belongs to an ancestor of the tree.
     Own,
     /// No known changes lead from the record to this tree.
     Other,
@@ -43,9 +43,9 @@ pub enum Origin {
     Local,
 }
 
-/// A line in the list of versions.
+/// One version in the history of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListedVersion {
     /// The record as the log has it.
     pub entry: Entry,
     /// How it is related to the present tree.
@@ -56,7 +56,7 @@ pub struct Listed {
     era: usize,
 }
 
-impl Listed {
+impl ListedVersion {
     /// Sort key: oldest first.
     pub fn order(&self) -> (usize, u64, bool) {
         let entry = &self.entry;
@@ -64,43 +64,44 @@ impl Listed {
     }
 }
 
-/// What is known about one file or directory.
+/// The history of one file or directory.
 #[derive(Debug, Default)]
-pub struct Line {
+pub struct PathHistory {
     /// Oldest first.
-    pub listed: Vec<Listed>,
-    /// Its records in the past of the tree, by version.
+    pub listed: Vec<ListedVersion>,
+    /// Its records in the ancestors of the tree, by version.
     facts: Vec<Entry>,
     /// Facts that follow from a jump, and are not listed.
     implied: Vec<Entry>,
     /// The entry in the present tree, if there is one.
-    today: Option<Entry>,
+    current: Option<Entry>,
 }
 
-impl Line {
+impl PathHistory {
     /// Sorts the records, and merges those that describe the same version.
-    fn settle(&mut self, path: &[u8], in_cluster: bool) {
+    fn normalize(&mut self, path: &[u8], in_cluster: bool) {
         let mut all = std::mem::take(&mut self.listed);
         // The record of a change itself comes first: it has the time of the change.
         all.sort_by_key(|it| {
             let (entry, is_gap) = (&it.entry, it.entry.kind == Kind::Gap);
             (entry.record.version, it.origin, is_gap, entry.until, it.era)
         });
-        let mut merged: Vec<Listed> = Vec::new();
+        let mut merged: Vec<ListedVersion> = Vec::new();
         for it in all {
             let version = it.entry.record.version;
-            let twins = merged.iter_mut().rev();
-            let mut twins = twins.take_while(|twin| twin.entry.record.version == version);
-            match twins.find(|twin| is_same(&twin.entry, &it.entry)) {
-                Some(twin) => absorb(twin, it, in_cluster),
+            let duplicates = merged.iter_mut().rev();
+            let mut duplicates =
+                duplicates.take_while(|duplicate| duplicate.entry.record.version == version);
+            match duplicates.find(|duplicate| is_same(&duplicate.entry, &it.entry)) {
+                Some(duplicate) => merge_duplicate(duplicate, it, in_cluster),
                 None => merged.push(it),
             }
         }
         // Records of other trees are sorted apart, so that none comes between two versions of this one.
         merged.sort_by_key(|it| it.origin);
-        let mut kept: Vec<Listed> = Vec::new();
+        let mut kept: Vec<ListedVersion> = Vec::new();
         for it in merged {
-            let is_filled = |blank: &Listed| {
+            let is_filled = |blank: &ListedVersion| {
                 let (first, next) = (&blank.entry, &it.entry);
                 (first.kind, next.kind) == (Kind::Creation, Kind::Creation)
                     && blank.origin == it.origin
@@ -115,7 +116,7 @@ impl Line {
         self.facts = own.map(|it| it.entry.clone()).collect();
         self.facts.append(&mut self.implied);
         self.facts.sort_by_key(|it| it.record.version);
-        kept.sort_by_key(Listed::order);
+        kept.sort_by_key(ListedVersion::order);
         for it in kept {
             // Drop a gap whose only version was saved after all.
             let version = it.entry.record.version;
@@ -150,9 +151,9 @@ impl Line {
         self.facts.chunk_by(same).filter_map(<[_]>::first)
     }
 
-    /// Whether the path is in the tree, or was in its past.
+    /// Whether the path is in the tree, or in one of its ancestors.
     pub fn is_own(&self) -> bool {
-        self.today.is_some() || !self.facts.is_empty()
+        self.current.is_some() || !self.facts.is_empty()
     }
 
     /// The last content that it is known to have had.
@@ -174,18 +175,18 @@ fn is_same(one: &Entry, other: &Entry) -> bool {
         && one.record.event.content() == other.record.event.content()
 }
 
-fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
-    let (entry, other) = (&mut kept.entry, twin.entry);
+fn merge_duplicate(kept: &mut ListedVersion, duplicate: ListedVersion, in_cluster: bool) {
+    let (entry, other) = (&mut kept.entry, duplicate.entry);
     // In a cluster, take no author from a record of another origin. Other nodes do not get such records, and
     // must show the same list.
-    if twin.origin == kept.origin || !in_cluster {
+    if duplicate.origin == kept.origin || !in_cluster {
         entry.record.author = entry.record.author.or(other.record.author);
     }
-    kept.is_current |= twin.is_current;
-    if twin.origin != kept.origin {
+    kept.is_current |= duplicate.is_current;
+    if duplicate.origin != kept.origin {
         return;
     }
-    kept.era = kept.era.min(twin.era);
+    kept.era = kept.era.min(duplicate.era);
     entry.until = entry.until.max(other.until);
     if other.kind == Kind::Creation {
         entry.kind = Kind::Creation;
@@ -200,7 +201,7 @@ fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
 
 /// Whether a line of the list would add nothing to the one before it. The author is ignored: when the time
 /// of a file is set, only some nodes record it again.
-fn repeats(last: &Listed, next: &Listed) -> bool {
+fn repeats(last: &ListedVersion, next: &ListedVersion) -> bool {
     let record = &next.entry.record;
     let is_saved = matches!(record.event, Event::Written { from: None, .. });
     last.origin == next.origin
@@ -208,15 +209,15 @@ fn repeats(last: &Listed, next: &Listed) -> bool {
         && (record.event.content().is_none() || is_saved)
 }
 
-/// Identifies the state of a tree in the log.
+/// The checksum by which the log identifies the state of a tree.
 #[derive(Clone, Copy, Debug)]
-pub struct TreeMark(Mark);
+pub struct TreeChecksum(Checksum);
 
-impl TreeMark {
-    /// This reads all files.
+impl TreeChecksum {
+    /// Computes it, which reads all files.
     #[must_use]
     pub fn of(tree: &Tree) -> Self {
-        Self(mark_of(tree))
+        Self(checksum_of(tree))
     }
 }
 
@@ -224,17 +225,17 @@ impl TreeMark {
 #[derive(Debug)]
 pub struct Timeline {
     /// By path; that of a directory ends in a slash.
-    pub lines: BTreeMap<Bytes, Line>,
+    pub lines: BTreeMap<Bytes, PathHistory>,
     /// The first version that is known as a whole.
     pub start: u64,
     /// Whether the log has all changes up to the tree.
     pub is_current: bool,
     /// Whether the tree is that of a cluster.
     pub in_cluster: bool,
-    /// The version from which on changes were recorded one by one.
+    /// The version since which changes were recorded one by one.
     first_change: u64,
     holes: Vec<Hole>,
-    moments: Moments,
+    time_index: TimeIndex,
 }
 
 impl Timeline {
@@ -249,34 +250,34 @@ impl Timeline {
     }
 
     /// Like [`Timeline::of_node`], for the changes from [`Log::since`] on. Files that have nothing to do with those get no
-    /// line, so a search that goes back in several steps pays for the tree only once, in its `mark`.
-    pub fn of_recent(log: &Log, tree: &Tree, mark: TreeMark, node: Option<u32>) -> Self {
-        let chain = Chain::with_mark(log, tree, mark.0);
-        // Only the files can tell whether a hole hides changes.
+    /// line, so a search that goes back in several steps pays for the tree only once, in its `checksum`.
+    pub fn of_recent(log: &Log, tree: &Tree, checksum: TreeChecksum, node: Option<u32>) -> Self {
+        let chain = Chain::with_checksum(log, tree, checksum.0);
+        // Only the files' versions show whether a hole hides changes.
         let holes = chain.holes.iter().filter(|hole| hole.until >= log.since);
         let oldest = holes.map(|hole| hole.since).fold(log.since, u64::min);
         Self::of_chain(log, &chain, tree, node, oldest)
     }
 
     /// Like [`Timeline::of_node`], for a `part` of the daemon's tree that has all directories and `corosync.conf`. It
-    /// does not hold for the files that were left out. `None` if only the whole tree can tell its state.
+    /// does not hold for the files that were left out. `None` if the whole tree is needed to identify its state.
     pub fn of_part(log: &Log, part: &Tree, node: Option<u32>) -> Option<Self> {
         let now = part.root().version;
-        let chain = Chain::with_mark(log, part, log.edges[log.step_to(now)?].after);
+        let chain = Chain::with_checksum(log, part, log.edges[log.step_to(now)?].after);
         // Another tree may have replaced this one since it was read.
         let earlier = chain.entries().filter(|it| it.record.version <= now);
-        let fits = chain.is_current && agreement(earlier, part) != Some(false);
+        let fits = chain.is_current && descends_from(earlier, part) != Some(false);
         fits.then(|| Self::of_chain(log, &chain, part, node, 0))
     }
 
     /// Files from before version `oldest` are left out, unless the log has a record of them.
     fn of_chain(log: &Log, chain: &Chain<'_>, tree: &Tree, node: Option<u32>, oldest: u64) -> Self {
         let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
-        let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
+        let old = chain.edges().filter(|edge| edge.kind == EdgeKind::Old);
         let old = old.filter(|it| it.since < it.version);
         let old = BTreeSet::from_iter(old.map(|it| it.version));
         let start = old.first().map_or(u64::MAX, |first| first - 1);
-        let changes = chain.edges().filter(|edge| edge.reach == Reach::Changes);
+        let changes = chain.edges().filter(|edge| edge.kind == EdgeKind::Changes);
         let mut timeline = Self {
             lines: BTreeMap::new(),
             start: match old.last() {
@@ -287,11 +288,11 @@ impl Timeline {
             in_cluster,
             first_change: changes.map(|edge| edge.since).fold(start, u64::min),
             holes: chain.holes.clone(),
-            moments: Moments::new(log, chain, in_cluster, node),
+            time_index: TimeIndex::new(log, chain, in_cluster, node),
         };
         let era = timeline.add_records(log, chain, tree.root().version);
         timeline.add_present(tree, oldest, era);
-        let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
+        let notes = chain.edges().filter(|edge| edge.kind == EdgeKind::Note);
         let noted = notes.map(|it| (it.version, it.author));
         // Nodes make different records of one change, and only one of them knows its author.
         let recorded = chain.entries().map(|it| &it.record);
@@ -302,7 +303,7 @@ impl Timeline {
                 let record = &mut it.entry.record;
                 record.author = record.author.or(authors.get(&record.version).copied());
             }
-            line.settle(path, in_cluster);
+            line.normalize(path, in_cluster);
         }
         timeline.find_old_holes(&old, chain.floor.0);
         timeline
@@ -333,7 +334,7 @@ impl Timeline {
         }
         let mut overlapped = Vec::new();
         for (at, edge) in log.edges.iter().enumerate() {
-            era += usize::from(edge.reach == Reach::Start && !edge.is_copy);
+            era += usize::from(edge.kind == EdgeKind::Start && !edge.is_copy);
             let is_own = chain.edges.contains(&at);
             let era = if edge.is_copy { 0 } else { era };
             if let Some(known) = chain.overlapped_from(edge).filter(|_| is_own) {
@@ -367,11 +368,11 @@ impl Timeline {
             let Some(path) = path_in(tree, entry) else {
                 continue;
             };
-            let today = saved(&path, entry, now);
+            let current = saved(&path, entry, now);
             if !entry.is_dir() {
-                self.add(&today, Origin::Own, era).is_current = true;
+                self.add(&current, Origin::Own, era).is_current = true;
             }
-            self.lines.entry(path).or_default().today = Some(today);
+            self.lines.entry(path).or_default().current = Some(current);
         }
     }
 
@@ -381,7 +382,7 @@ impl Timeline {
         let differing = BTreeSet::from_iter(jump.entries.iter().map(|it| &it.record.path));
         let others = self.lines.iter_mut().filter(|it| !differing.contains(it.0));
         // A path that is gone at the end of the jump, and does not differ, was not there at its start.
-        for (_, line) in others.filter(|_| jump.reach == Reach::Jump) {
+        for (_, line) in others.filter(|_| jump.kind == EdgeKind::Jump) {
             let own = line.listed.iter().filter(|it| it.origin == Origin::Own);
             let within = own
                 .map(|it| &it.entry)
@@ -430,12 +431,12 @@ impl Timeline {
         }
     }
 
-    fn add(&mut self, entry: &Entry, origin: Origin, era: usize) -> &mut Listed {
+    fn add(&mut self, entry: &Entry, origin: Origin, era: usize) -> &mut ListedVersion {
         let line = self.lines.entry(entry.record.path.clone()).or_default();
         let at = line.listed.len();
         // Most lines have one or two records, and a vector would begin with room for four.
         line.listed.reserve_exact(usize::from(at < 4));
-        line.listed.push(Listed {
+        line.listed.push(ListedVersion {
             entry: entry.clone(),
             origin,
             is_current: false,
@@ -470,7 +471,7 @@ impl Timeline {
             .extend(holes.into_iter().map(|(since, until)| Hole {
                 since,
                 until,
-                is_blind: false,
+                is_opaque: false,
             }));
         // Version 0.1.0 did not record where a gap ends either, so extend each gap to the file's next version.
         for line in self.lines.values_mut() {
@@ -490,24 +491,24 @@ impl Timeline {
         holes.find(|hole| hole.since < version && version < hole.until)
     }
 
-    /// The first stretch after version `from`, up to `to`, in which any file may have changed unnoticed.
-    fn blind_between(&self, from: u64, to: u64) -> Option<&Hole> {
-        let holes = self.holes.iter().filter(|hole| hole.is_blind);
+    /// The first hole after version `from`, up to `to`, in which any file may have changed unnoticed.
+    fn opaque_hole_between(&self, from: u64, to: u64) -> Option<&Hole> {
+        let holes = self.holes.iter().filter(|hole| hole.is_opaque);
         let holes = holes.filter(|hole| hole.since < to && from < hole.until);
         holes.min_by_key(|hole| hole.since)
     }
 
     /// The missing range of versions, if the tree at `version` may have had files of which the history knows nothing.
-    pub fn doubt(&self, version: u64) -> Option<(u64, u64)> {
+    pub fn unknown_range(&self, version: u64) -> Option<(u64, u64)> {
         let hole = self.hole_at(version);
-        let hole = hole.or(self.blind_between(version, u64::MAX));
+        let hole = hole.or(self.opaque_hole_between(version, u64::MAX));
         let before_start = (version < self.start).then_some((0, self.start));
         before_start.or(hole.map(|hole| (hole.since, hole.until)))
     }
 
     /// Whether a file may have had versions within a hole.
-    fn hides_versions(&self, hole: &Hole, line: &Line) -> bool {
-        if !hole.is_blind {
+    fn hides_versions(&self, hole: &Hole, line: &PathHistory) -> bool {
+        if !hole.is_opaque {
             // The files that differ between its ends are known. Others were not changed.
             let is_inside =
                 |version| version > hole.since.saturating_add(1) && version <= hole.until;
@@ -521,32 +522,32 @@ impl Timeline {
         !was_absent && !line.versions().any(outlasts)
     }
 
-    /// The last stretch of versions in which changes of a file may be missing.
-    pub fn lacks_versions(&self, line: &Line) -> Option<(u64, u64)> {
+    /// The last range of versions in which changes of a file may be missing.
+    pub fn lacks_versions(&self, line: &PathHistory) -> Option<(u64, u64)> {
         let holes = self.holes.iter();
         let hiding = holes.filter(|hole| self.hides_versions(hole, line));
         hiding.map(|hole| (hole.since, hole.until)).max()
     }
 
     /// Whether a file has had this `version`, and every later one is recorded.
-    pub fn has_versions_after(&self, line: &Line, version: u64) -> bool {
-        let versions = line.versions().chain(&line.today);
+    pub fn has_versions_after(&self, line: &PathHistory, version: u64) -> bool {
+        let versions = line.versions().chain(&line.current);
         let same = versions.filter(|it| it.record.version == version);
         same.map(|it| it.until).max().is_some_and(|known| {
             let mut later = self.holes.iter().filter(|hole| hole.until > known);
             known >= self.start
                 && !line.omits(known, u64::MAX)
-                && !later.any(|hole| hole.is_blind || self.hides_versions(hole, line))
+                && !later.any(|hole| hole.is_opaque || self.hides_versions(hole, line))
         })
     }
 
     /// Like `lacks_versions`, for the files of a directory, in a list that begins with version `first`. A hole before
     /// the first recorded change only means that the history begins later.
-    pub fn lacks_changes(&self, files: &[&Line], first: u64) -> Option<(u64, u64)> {
+    pub fn lacks_changes(&self, files: &[&PathHistory], first: u64) -> Option<(u64, u64)> {
         let holes = self.holes.iter();
         let within = holes.filter(|hole| hole.since >= self.first_change && hole.until >= first);
         let hiding = within.filter(|hole| {
-            hole.is_blind || files.iter().any(|line| self.hides_versions(hole, line))
+            hole.is_opaque || files.iter().any(|line| self.hides_versions(hole, line))
         });
         hiding.map(|hole| (hole.since, hole.until)).max()
     }
@@ -555,49 +556,52 @@ impl Timeline {
     ///
     /// # Errors
     /// If the log does not reach that time, or the clocks disagree about it.
-    pub fn version_at(&self, time: u32) -> Result<u64, Unplaced> {
-        self.moments.at(time, &self.holes)
+    pub fn version_at(&self, time: u32) -> Result<u64, UnresolvedTime> {
+        self.time_index.at(time, &self.holes)
     }
 
     /// Like [`Timeline::version_at`], by the times of these changes only.
     ///
     /// # Errors
     /// If the log does not reach that time, or the clocks disagree about it.
-    pub fn version_by(&self, time: u32, changes: &[u64]) -> Result<u64, Unplaced> {
-        let moments = self.moments.of(changes.iter().copied());
-        moments.at(time, &self.holes)
+    pub fn version_by(&self, time: u32, changes: &[u64]) -> Result<u64, UnresolvedTime> {
+        let time_index = self.time_index.of(changes.iter().copied());
+        time_index.at(time, &self.holes)
     }
 
     /// Whether no change after this version is known.
     pub fn is_last(&self, version: u64) -> bool {
-        self.moments.last() == Some(version)
+        self.time_index.last() == Some(version)
     }
 
     /// What the path of a line had in a version of the tree.
-    pub fn state<'a>(&self, line: &'a Line, version: u64) -> State<'a> {
+    pub fn state<'a>(&self, line: &'a PathHistory, version: u64) -> State<'a> {
         let state_of = |entry: Option<&'a Entry>| match entry {
             Some(entry) if !entry.is_removal() => State::Present(&entry.record),
             _ => State::Absent,
         };
         let spans = |it: &&Entry| (it.record.version..=it.until).contains(&version);
-        if let Some(entry) = line.versions().chain(&line.today).find(spans) {
+        if let Some(entry) = line.versions().chain(&line.current).find(spans) {
             return state_of(Some(entry));
         }
         if version < self.start || self.hole_at(version).is_some() {
             return State::Unknown;
         }
-        let is_seen = |from, to| self.blind_between(from, to).is_none() && !line.omits(from, to);
+        let is_seen =
+            |from, to| self.opaque_hole_between(from, to).is_none() && !line.omits(from, to);
         let last = line.versions().rfind(|it| it.record.version <= version);
         let next = line.versions().find(|it| it.record.version > version);
         let upcoming = line.facts.iter().find(|it| it.record.version > version);
         let is_created_later = upcoming.is_some_and(|next| {
             next.is_erased_creation()
-                && self.blind_between(version, next.record.version).is_none()
+                && self
+                    .opaque_hole_between(version, next.record.version)
+                    .is_none()
                 && !line.omits(version, version)
         });
         match (last, next) {
             _ if is_created_later => State::Absent,
-            (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
+            (_, None) if is_seen(version, u64::MAX) => state_of(line.current.as_ref()),
             (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
             (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {
                 Kind::Creation => State::Absent,

@@ -13,17 +13,17 @@ use pmxcfs_client::clock;
 use pmxcfs_core::memdb::Tree;
 
 use super::{
-    changes::{Between, Published},
-    covered,
+    changes::{Published, Transition},
+    coverage,
     disk::Disk,
     edge::{Log, path_in},
     exchange::Exchange,
-    forget::{self, Answer, Answerer, Eraser, Order, Outcome, Request},
-    keeper::saved,
+    forget::{self, Answer, Eraser, Order, Outcome, Request, Responder},
     peers::Peers,
     queue::Queue,
     record::Entry,
     segments::Limits,
+    selector::saved,
 };
 
 /// Interval at which unfinished work is retried.
@@ -31,11 +31,12 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A growing log is compared with those of the other nodes at most once in so many seconds, unless a reader asks.
 const COMPARE_INTERVAL: u64 = 600;
 
+/// The state of the history thread.
 pub(super) struct Writer {
     database: PathBuf,
     lock_file: Option<File>,
     queue: Arc<Queue>,
-    answerer: Arc<OnceLock<Answerer>>,
+    responder: Arc<OnceLock<Responder>>,
     /// The requests to forget that this daemon has carried out, with the answers that are still to be sent.
     requests: BTreeMap<Request, Option<Answer>>,
     disk: Disk,
@@ -56,13 +57,13 @@ impl Writer {
         dir: PathBuf,
         limits: Limits,
         queue: &Arc<Queue>,
-        answerer: &Arc<OnceLock<Answerer>>,
+        responder: &Arc<OnceLock<Responder>>,
     ) -> Self {
         Self {
             database: database.to_path_buf(),
-            lock_file: covered::open(database),
+            lock_file: coverage::open(database),
             queue: Arc::clone(queue),
-            answerer: Arc::clone(answerer),
+            responder: Arc::clone(responder),
             requests: BTreeMap::new(),
             disk: Disk::new(dir, limits, clock::unix_seconds_u32()),
             exchange: Exchange::default(),
@@ -83,7 +84,7 @@ impl Writer {
                 self.disk.loaded.observe(0);
             }
             let has_unsent = self.requests.values().any(Option::is_some);
-            let timeout = match self.disk.needs_upkeep() {
+            let timeout = match self.disk.needs_maintenance() {
                 true => Some(Duration::ZERO),
                 false => (has_unsent || self.exchange.is_busy()).then_some(RETRY),
             };
@@ -108,13 +109,13 @@ impl Writer {
             if has_news || has_unsent {
                 self.forget();
             }
-            if let Some(answerer) = self.answerer.get().filter(|_| self.exchange.has_log()) {
-                self.exchange.do_without(&answerer.left_out_nodes());
+            if let Some(responder) = self.responder.get().filter(|_| self.exchange.has_log()) {
+                self.exchange.skip_nodes(&responder.left_out_nodes());
             }
-            let is_member = self.answerer.get().is_some_and(Answerer::is_writable);
+            let is_member = self.responder.get().is_some_and(Responder::is_writable);
             self.peers
                 .serve(inputs, &mut self.exchange, &mut self.disk, is_member, begun);
-            self.keep_up();
+            self.maintain();
             let worked = clock::monotonic() - begun;
             if worked > RETRY {
                 self.exchange.extend_deadline(worked);
@@ -124,39 +125,39 @@ impl Writer {
     }
 
     fn record(&mut self, steps: Vec<Published>) {
-        let mark = |disk: &Disk| disk.recorder.as_ref().map(|recorder| recorder.mark);
-        let is_transfer = |it: &Published| matches!(it.between, Between::Transfer);
-        let (has_transfer, before) = (steps.iter().any(is_transfer), mark(&self.disk));
-        let (round, written) = self.disk.record(steps, clock::steady_seconds());
-        if has_transfer && before != mark(&self.disk) {
+        let checksum = |disk: &Disk| disk.recorder.as_ref().map(|recorder| recorder.checksum);
+        let is_transfer = |it: &Published| matches!(it.between, Transition::Transfer);
+        let (has_transfer, before) = (steps.iter().any(is_transfer), checksum(&self.disk));
+        let (batch, written) = self.disk.record(steps, clock::steady_seconds());
+        if has_transfer && before != checksum(&self.disk) {
             self.exchange.fetch_later();
         }
-        self.exchange.announce(&round.edges);
+        self.exchange.announce(&batch.edges);
         let (lost, reason) = match written {
             Ok(()) => (0, "too many changes at once".to_owned()),
             Err(error) => {
-                let counts = round.edges.iter().map(|edge| edge.entries.len() as u64);
+                let counts = batch.edges.iter().map(|edge| edge.entries.len() as u64);
                 (counts.sum(), error.to_string())
             }
         };
         if let Some(file) = &self.lock_file {
-            covered::announce(file, self.disk.covered());
+            coverage::announce(file, self.disk.covered());
         }
         self.queue.recorded();
-        if let Some(count) = self.lost.add(clock::monotonic(), round.lost + lost) {
+        if let Some(count) = self.lost.add(clock::monotonic(), batch.lost + lost) {
             tracing::warn!("the history of files lacks {count} changes: {reason}");
         }
     }
 
-    fn keep_up(&mut self) {
-        if self.disk.needs_upkeep() && !self.queue.is_closed() {
-            let settled = self.disk.settled();
-            if let Err(error) = self.disk.keep_up()
+    fn maintain(&mut self) {
+        if self.disk.needs_maintenance() && !self.queue.is_closed() {
+            let indexed_until = self.disk.indexed_until();
+            if let Err(error) = self.disk.maintain()
                 && self.failures.add(clock::monotonic(), 1).is_some()
             {
                 tracing::warn!("cannot index or prune the history of files: {error:#}");
             }
-            self.has_grown |= self.disk.settled() > settled;
+            self.has_grown |= self.disk.indexed_until() > indexed_until;
         }
         let now = clock::steady_seconds();
         if self.has_grown && now >= self.compare_at {
@@ -167,17 +168,18 @@ impl Writer {
 
     /// Carries out the requests in the last recorded tree, and answers them.
     fn forget(&mut self) {
-        let (Some(answerer), Some(recorder)) = (self.answerer.get(), &self.disk.recorder) else {
+        let (Some(responder), Some(recorder)) = (self.responder.get(), &self.disk.recorder) else {
             return;
         };
         let mut earlier = std::mem::take(&mut self.requests);
         for request in forget::requests(&recorder.tree) {
             let unsent = earlier.remove(&request).unwrap_or_else(|| {
                 self.exchange.interrupt();
-                self.disk.carry_out(&request, answerer, &self.database)
+                self.disk.carry_out(&request, responder, &self.database)
             });
-            let unsent = unsent
-                .filter(|answer| answerer.is_awaited(&request) && !answerer.send(&request, answer));
+            let unsent = unsent.filter(|answer| {
+                responder.is_awaited(&request) && !responder.send(&request, answer)
+            });
             self.requests.insert(request, unsent);
         }
     }
@@ -191,11 +193,11 @@ impl Disk {
     fn carry_out(
         &mut self,
         request: &Request,
-        answerer: &Answerer,
+        responder: &Responder,
         database: &Path,
     ) -> Option<Answer> {
         let Order { subject, is_dry } = &request.order;
-        if !answerer.is_awaited(request) {
+        if !responder.is_awaited(request) {
             if *is_dry {
                 return None;
             }
@@ -203,7 +205,7 @@ impl Disk {
                 tracing::warn!("cannot remove a forgotten file from the history: {error}");
             }
             // A failure is ignored, since the other nodes have recorded the request too.
-            super::attempt("note a request to forget", self.bar(request));
+            super::log_failure("note a request to forget", self.record_tombstone(request));
             return None;
         }
         let tree = Arc::clone(&self.recorder.as_ref()?.tree);
@@ -217,19 +219,21 @@ impl Disk {
         let mut answer = Answer {
             records: taken.len(),
             removed: forget::versions_by_file(&taken),
-            findings: eraser.remains(&present),
+            findings: eraser.leftovers(&present),
             ..Answer::new(Outcome::Done)
         };
         let erased = log.and_then(|_| match is_dry {
             true => Ok(()),
-            false => self.erase_all(&eraser).and_then(|()| self.bar(request)),
+            false => self
+                .erase_all(&eraser)
+                .and_then(|()| self.record_tombstone(request)),
         });
         if let Err(error) = erased {
             answer.outcome = Outcome::Failed(error.to_string());
-        } else if !is_dry && let Err(error) = answerer.scrub(request, &eraser, &tree) {
+        } else if !is_dry && let Err(error) = responder.scrub(request, &eraser, &tree) {
             answer.outcome = Outcome::Failed(error.to_string());
         }
-        answer.backups = answerer.backups_with(&eraser, database, &tree);
+        answer.backups = responder.backups_with(&eraser, database, &tree);
         Some(answer)
     }
 }

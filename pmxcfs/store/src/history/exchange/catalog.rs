@@ -1,4 +1,4 @@
-//! The edges that a node offers to others: the past of its tree. Each fact in an edge has a key, so that
+//! The edges that a node offers to others: the ancestors of its tree. Each fact in an edge has a key, so that
 //! nodes can compare what they know even if they have recorded it in different edges.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use pmxcfs_core::memdb::Tree;
 use super::message::{Horizon, MESSAGE_MAX, Want};
 use crate::history::{
     chain::Chain,
-    edge::{Edge, Log, Mark, Reach, hash},
+    edge::{Checksum, Edge, EdgeKind, Log, hash},
     extent::Extent,
     forget::Eraser,
     record::{Entry, Event, Kind},
@@ -28,13 +28,13 @@ const GIVE_MAX: usize = 64 << 10;
 /// A larger edge is not sent to other nodes. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;
 
-/// The edges with keys in a range of versions. They have other keys too, but not all others.
+/// The edges that have keys in a range of versions. Outside that range, its keys are incomplete.
 #[derive(Debug, Default)]
 pub(in crate::history) struct Catalog {
     pub(super) edges: Vec<Edge>,
     /// The keys of the offered edges, sorted, each with the index of its edge.
     keys: Vec<(Key, usize)>,
-    /// The keys that this node has, whatever tree they are of, sorted.
+    /// The keys that this node has, whichever tree they belong to, sorted.
     pub(super) known: Vec<Key>,
     /// The paths that were forgotten, each with its version, and when the log has noted the last request.
     forgotten: Vec<(Bytes, u64)>,
@@ -46,9 +46,9 @@ pub(in crate::history) struct Catalog {
 }
 
 impl Catalog {
-    /// `mark`: that of the tree. `node`: the ID of this node.
-    pub(in crate::history) fn new(log: &Log, tree: &Tree, mark: Mark, node: u32) -> Self {
-        let chain = Chain::with_mark(log, tree, mark);
+    /// `checksum`: that of the tree. `node`: the ID of this node.
+    pub(in crate::history) fn new(log: &Log, tree: &Tree, checksum: Checksum, node: u32) -> Self {
+        let chain = Chain::with_checksum(log, tree, checksum);
         let mut edges: Vec<_> = chain.edges().cloned().collect();
         edges.extend(chain.edges().filter_map(note));
         // If two clocks disagree about a change, every node offers the time that its own clock read.
@@ -65,11 +65,11 @@ impl Catalog {
         let others = log.edges.iter().enumerate().filter(is_other);
         // Fetched edges count as known, since they may connect to the tree once the missing ones arrive. So do this node's
         // own changes: after offline changes, none of them is connected.
-        let apart = others.filter(|(_, edge)| edge.is_copy || edge.reach == Reach::Changes);
+        let apart = others.filter(|(_, edge)| edge.is_copy || edge.kind == EdgeKind::Changes);
         let mut known = Vec::from_iter(own.iter().map(|it| it.0));
         known.extend(apart.flat_map(|(_, edge)| keys_with_note(edge)));
         known.sort_unstable();
-        let is_request = |edge: &&Edge| edge.reach == Reach::Forget;
+        let is_request = |edge: &&Edge| edge.kind == EdgeKind::Forget;
         let requests = edges.iter().filter(is_request);
         let noted = log.edges.iter().filter(is_request);
         Self {
@@ -80,7 +80,7 @@ impl Catalog {
             extent: Extent {
                 start: chain.start(),
                 holes: chain.holes.iter().map(|it| (it.since, it.until)).collect(),
-                settled: 0,
+                indexed_until: 0,
             },
             since: log.since,
             last: None,
@@ -117,7 +117,10 @@ impl Catalog {
     }
 
     /// The paths that the asking node has forgotten, and this one has not.
-    pub(super) fn unheard<'a>(&self, want: &'a Want) -> impl Iterator<Item = &'a (Bytes, u64)> {
+    pub(super) fn newly_forgotten<'a>(
+        &self,
+        want: &'a Want,
+    ) -> impl Iterator<Item = &'a (Bytes, u64)> {
         let forgotten = want.forgotten.iter();
         forgotten.filter(|it| !self.forgotten.contains(it))
     }
@@ -136,8 +139,8 @@ impl Catalog {
         let is_due = |it: &(u64, usize)| (self.since..want.below).contains(&it.0);
         let edges: BTreeSet<_> = edges.filter(is_due).collect();
         let entries = || self.edges.iter().flat_map(|edge| &edge.entries);
-        let unheard = self.unheard(want).filter(|_| !edges.is_empty());
-        let erasers = Vec::from_iter(unheard.map(|it| Eraser::new(entries(), &it.0, it.1)));
+        let newly_forgotten = self.newly_forgotten(want).filter(|_| !edges.is_empty());
+        let erasers = Vec::from_iter(newly_forgotten.map(|it| Eraser::new(entries(), &it.0, it.1)));
         let (mut out, mut last) = (Vec::new(), want.below);
         for (version, at) in edges.into_iter().rev() {
             if out.len() >= GIVE_MAX && version < last {
@@ -168,26 +171,26 @@ pub(super) fn note(edge: &Edge) -> Option<Edge> {
     let last = edge.entries.iter().filter(|it| it.is_shared());
     let mut last = last.filter(|it| it.record.version == edge.version);
     let author = last.find_map(|it| it.record.author);
-    let is_change = matches!(edge.reach, Reach::Changes | Reach::Old);
+    let is_change = matches!(edge.kind, EdgeKind::Changes | EdgeKind::Old);
     (is_change && (author.is_some() || is_disputed(edge))).then(|| Edge {
         author,
         seen: edge.seen,
-        ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
+        ..Edge::at(EdgeKind::Note, edge.version, edge.after, edge.time)
     })
 }
 
 /// Whether the writer's clock and the recording node's disagree on the time of an edge. Edges that change only status
 /// files do not count.
 pub(super) fn is_disputed(edge: &Edge) -> bool {
-    edge.clocks_differ() && (edge.before != edge.after || edge.reach == Reach::Note)
+    edge.clocks_differ() && (edge.before != edge.after || edge.kind == EdgeKind::Note)
 }
 
 /// A note with the time at which this node has recorded an edge.
 pub(super) fn reading(edge: &Edge, node: u32) -> Option<Edge> {
-    (edge.reach == Reach::Changes && !edge.is_copy).then(|| Edge {
+    (edge.kind == EdgeKind::Changes && !edge.is_copy).then(|| Edge {
         seen: edge.seen,
         path: Bytes::copy_from_slice(&node.to_le_bytes()),
-        ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
+        ..Edge::at(EdgeKind::Note, edge.version, edge.after, edge.time)
     })
 }
 
@@ -208,7 +211,7 @@ pub(super) fn keys(edge: &Edge) -> Vec<Key> {
             hash(path, &[version, numbers[0], numbers[1], numbers[2]]),
         )
     };
-    let (reach, version, time) = (edge.reach as u64, edge.version, u64::from(edge.time));
+    let (kind, version, time) = (edge.kind as u64, edge.version, u64::from(edge.time));
     let records = edge.entries.iter().filter(|it| it.is_shared());
     let records = records.flat_map(|Entry { record, kind, .. }| {
         let (len, sum) = record.fingerprint().unwrap_or((usize::MAX, 0));
@@ -224,26 +227,26 @@ pub(super) fn keys(edge: &Edge) -> Vec<Key> {
         facts.map(move |numbers| key(&record.path, record.version, numbers))
     });
     let records: Vec<_> = records.collect();
-    let own = match edge.reach {
-        Reach::Aside => return Vec::new(),
-        Reach::Changes if edge.before == edge.after && records.is_empty() => return records,
-        Reach::Note => {
+    let own = match edge.kind {
+        EdgeKind::Orphans => return Vec::new(),
+        EdgeKind::Changes if edge.before == edge.after && records.is_empty() => return records,
+        EdgeKind::Note => {
             let facts = [
-                edge.author.map(|_| key(b"", version, [reach, time, 0])),
-                (edge.clocks_differ()).then(|| key(b"", version, [reach, time, 1])),
-                (edge.witness()).map(|_| key(&edge.path, version, [reach, time, 2])),
+                edge.author.map(|_| key(b"", version, [kind, time, 0])),
+                (edge.clocks_differ()).then(|| key(b"", version, [kind, time, 1])),
+                (edge.witness()).map(|_| key(&edge.path, version, [kind, time, 2])),
             ];
             return facts.into_iter().flatten().collect();
         }
-        Reach::Old => {
+        EdgeKind::Old => {
             let Some(record) = records.first() else {
                 return records;
             };
-            key(b"", version, [reach, edge.since, record.1])
+            key(b"", version, [kind, edge.since, record.1])
         }
-        Reach::Forget => key(&edge.path, edge.since, [reach, 0, 0]),
-        Reach::Start => key(b"", version, [reach, time, edge.after]),
-        _ => key(b"", version, [reach, edge.before, edge.after]),
+        EdgeKind::Forget => key(&edge.path, edge.since, [kind, 0, 0]),
+        EdgeKind::Start => key(b"", version, [kind, time, edge.after]),
+        _ => key(b"", version, [kind, edge.before, edge.after]),
     };
     [own].into_iter().chain(records).collect()
 }

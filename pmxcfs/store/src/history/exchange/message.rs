@@ -8,12 +8,12 @@ use crate::history::{
     record::{field, list, put_field, put_list},
 };
 
-/// Most bytes of a message.
+/// The maximum size of a message.
 pub(in crate::history) const MESSAGE_MAX: usize = 4 << 20;
 /// First byte of each message. Those of other formats are ignored.
 const FORMAT: u8 = 1;
 
-/// Which edges a node has a use for: those from version `start` on, and older ones from time `oldest` on.
+/// The edges that a node wants: those since version `start`, and older ones since the time `oldest`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::history) struct Horizon {
     pub(in crate::history) start: u64,
@@ -31,7 +31,7 @@ pub(in crate::history) struct Want {
     pub(in crate::history) below: u64,
     /// The paths that the sender has forgotten, each with the version of the tree before which its records are erased.
     pub(in crate::history) forgotten: Vec<(Bytes, u64)>,
-    /// Most bytes of edges in the first message of the answer.
+    /// The maximum size of the edges in the first message of the answer.
     pub(in crate::history) room: usize,
 }
 

@@ -1,9 +1,9 @@
-//! Fetches the edges that other nodes have. Free of I/O.
+//! The anti-entropy protocol, which fetches the edges that other nodes have. Free of I/O.
 //!
-//! A node fetches when it returns, and whenever its history is read. It divides the versions into windows, and sends
+//! A node fetches when it rejoins, and whenever its history is read. It divides the versions into windows, and sends
 //! the sum of its keys in each. If another node's sum differs, it asks that node for the edges whose keys it lacks. It
 //! asks for a little at a time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer. For
-//! the same reason, a fetch that no reader waits for rests most of the time.
+//! the same reason, a fetch that no reader waits for pauses most of the time.
 //!
 //! The windows begin where the last comparison with the asked nodes has ended. Each of them sends its [`Extent`] with its
 //! offer, and the fetch starts over from an earlier version if one has gained older changes since.
@@ -24,7 +24,7 @@
 
 mod catalog;
 mod message;
-mod survey;
+mod scanner;
 #[cfg(test)]
 mod tests;
 
@@ -44,20 +44,20 @@ pub(super) use self::{
 use self::{
     catalog::{is_disputed, keys, keys_with_note, note, reading, windows},
     message::MESSAGE_MAX,
-    survey::{Beginning, Cached, Survey},
+    scanner::{Cached, FetchStart, Scanner},
 };
 use super::{
-    edge::{Edge, Log, Reach},
+    edge::{Edge, EdgeKind, Log},
     extent::{Compared, Extent},
     forget::Forgotten,
 };
 
 /// How long a node has to answer or to say that it is busy, and how long the catalog and the rest of an answer are kept after their last use.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A background fetch works for `SPELL`, and then pauses for `REST`. On a slow link it fills the ring, which delays
+/// A background fetch works for `WORK_TIME`, and then pauses for `PAUSE_TIME`. On a slow link it fills the ring, which delays
 /// each of the many round trips of a save.
-const SPELL: Duration = Duration::from_millis(500);
-const REST: Duration = Duration::from_secs(2);
+const WORK_TIME: Duration = Duration::from_millis(500);
+const PAUSE_TIME: Duration = Duration::from_secs(2);
 /// The most bytes that a background fetch asks for at once. Such a fetch can take minutes, and a link that was fast may
 /// become congested in that time.
 const BACKGROUND_ROOM: usize = 16 << 10;
@@ -76,7 +76,7 @@ pub(super) trait EdgeStore {
     /// log. `node`: the ID of this node. `None` if the log cannot be read: this node is then silent, so that no other
     /// takes it for one that has nothing.
     fn catalog(&mut self, node: u32, versions: Option<Window>) -> Option<Catalog>;
-    fn room(&self) -> Room;
+    fn room(&self) -> Capacity;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
     fn compared(&mut self) -> &Compared;
     fn set_compared(&mut self, extents: Vec<(u32, Extent)>);
@@ -84,15 +84,15 @@ pub(super) trait EdgeStore {
     fn end_fetch(&mut self, _count: usize) {}
 }
 
-/// How much a log can take in at once.
+/// The limits on what one fetch may add to the log.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Room {
+pub(super) struct Capacity {
     bytes: u64,
     /// Edges from before the start of the log are of no use if they are older than this.
     oldest: u32,
 }
 
-impl Room {
+impl Capacity {
     /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted. The
     /// first comparison for a tree is exempt: the edges that connect the log to that tree are among them.
     pub(super) fn new(bytes: u64, size: u64, oldest: u32, compared: &Compared) -> Self {
@@ -145,15 +145,15 @@ struct Fetch {
     deadline: Instant,
 }
 
-/// A fetch for which no reader waits leaves the link to the changes for most of the time.
+/// The duty cycle of a fetch. Unless a reader waits, it leaves the link free for changes most of the time.
 #[derive(Debug)]
 enum Phase {
-    /// A reader waits, so there is no rest.
+    /// A reader waits, so the fetch never pauses.
     Urgent,
     Working {
         until: Instant,
     },
-    Resting {
+    Paused {
         until: Instant,
         /// The message that is sent then.
         next: Body,
@@ -180,6 +180,7 @@ struct Unsent {
     since: Instant,
 }
 
+/// This node's side of the protocol: its own fetch, and its answers to other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
     /// The ID of this node.
@@ -230,15 +231,15 @@ impl Exchange {
         self.is_due = true;
     }
 
-    /// These nodes are known to be silent, so the fetch does not wait for their offers.
-    pub(super) fn do_without(&mut self, nodes: &[u32]) {
+    /// Stops waiting for the offers of nodes that are known to be silent.
+    pub(super) fn skip_nodes(&mut self, nodes: &[u32]) {
         if let Some(fetch) = &mut self.fetch {
             let silent = nodes.iter().filter(|node| fetch.awaited.remove(node));
             fetch.silent.extend(silent);
         }
     }
 
-    /// This node has not looked at its messages for so long, which is no fault of the others.
+    /// Extends the deadline by the time for which this node has not read its messages.
     pub(super) fn extend_deadline(&mut self, time: Duration) {
         if let Some(fetch) = &mut self.fetch {
             fetch.deadline += time;
@@ -266,7 +267,7 @@ impl Exchange {
         }
     }
 
-    /// This node has recorded these edges.
+    /// Queues notes about edges that this node has recorded.
     pub(super) fn announce(&mut self, edges: &[Edge]) {
         let notes = edges.iter().filter_map(note);
         let authors = notes.filter(|note| note.author.is_some());
@@ -310,7 +311,7 @@ impl Exchange {
             (Body::Extent(extent), Some(store)) => self.take_extent(from, extent, store),
             (Body::Busy, _) => self.await_longer(from, now),
             (Body::Want(want), store) => {
-                let given = store.map(|store| self.survey(store, now).give(&want));
+                let given = store.map(|store| self.scanner(store, now).give(&want));
                 if given.is_none() {
                     self.send(from, number, Body::Extent(Extent::default()));
                 }
@@ -343,10 +344,10 @@ impl Exchange {
             }
             (Body::Notes(edges), Some(store)) => {
                 let mut notes = copies(edges);
-                notes.retain(|edge| edge.reach == Reach::Note && edge.entries.is_empty());
+                notes.retain(|edge| edge.kind == EdgeKind::Note && edge.entries.is_empty());
                 notes.truncate(NOTES_MAX);
                 // What the log cannot take is fetched when it is needed.
-                super::attempt("store the authors of changes", store.store(&notes));
+                super::log_failure("store the authors of changes", store.store(&notes));
             }
             (Body::Part(_) | Body::Give(..) | Body::Notes(_) | Body::Extent(_), _) => {}
         }
@@ -361,7 +362,7 @@ impl Exchange {
         now: Instant,
     ) -> Option<[Body; 2]> {
         let windows = windows(sums.iter().map(|it| it.0).collect());
-        let (extent, own) = self.survey(store, now).sums(&windows, horizon)?;
+        let (extent, own) = self.scanner(store, now).sums(&windows, horizon)?;
         let windows = windows.into_iter().zip(sums.into_iter().zip(own));
         let differing = windows.filter(|(_, ((_, theirs), own))| ![0, *theirs].contains(own));
         let firsts = differing.map(|(window, _)| window.0).collect();
@@ -385,7 +386,9 @@ impl Exchange {
         for &window in windows.filter(|it| firsts.contains(&it.0)) {
             let compared = match &mut store {
                 Some(_) if fetch.offered.contains(&window) => Some(()),
-                Some(store) => self.survey(*store, now).add_known(window, &mut fetch.known),
+                Some(store) => self
+                    .scanner(*store, now)
+                    .add_known(window, &mut fetch.known),
                 None => None,
             };
             if compared.is_none() {
@@ -410,12 +413,12 @@ impl Exchange {
             fetch.extents.insert(from, extent);
             return;
         }
-        earlier.settled = gain.saturating_sub(1);
+        earlier.indexed_until = gain.saturating_sub(1);
         store.set_compared(vec![(from, earlier)]);
         self.restart();
     }
 
-    /// Another node is busy.
+    /// Extends the deadlines for a node that has sent a heartbeat.
     fn await_longer(&mut self, node: u32, now: Instant) {
         if let Some(rest) = self.unsent.get_mut(&node) {
             rest.since = now;
@@ -450,15 +453,15 @@ impl Exchange {
         self.request(Body::More(room), now);
     }
 
-    /// Sends a message to the node that is being asked, at once or after a rest.
+    /// Sends a message to the node that is being asked, at once or after a pause.
     fn request(&mut self, body: Body, now: Instant) {
         let Some(fetch) = &mut self.fetch else { return };
         let Some((_, node, _)) = fetch.asking else {
             return;
         };
         if matches!(fetch.phase, Phase::Working { until } if until <= now) {
-            fetch.phase = Phase::Resting {
-                until: now + REST,
+            fetch.phase = Phase::Paused {
+                until: now + PAUSE_TIME,
                 next: body,
             };
             fetch.pace = Pace::default();
@@ -485,13 +488,13 @@ impl Exchange {
         encoded.extend_from_slice(last_part);
         let (mut edges, mut fresh, mut size) = (copies(encoded.into()), Vec::new(), Vec::new());
         if let Some(range) = fetch.unread.filter(|_| !edges.is_empty()) {
-            let survey = Survey {
+            let scanner = Scanner {
                 store,
                 cached: &mut self.catalog,
                 node: self.node,
                 now,
             };
-            if survey.add_forgotten(range, &mut fetch.forgotten).is_none() {
+            if scanner.add_forgotten(range, &mut fetch.forgotten).is_none() {
                 fetch.silent.insert(from);
                 return;
             }
@@ -500,7 +503,7 @@ impl Exchange {
         fetch.forgotten.learn(&edges);
         fetch.forgotten.erase(&mut edges);
         // Notes go last, since one is not needed if its edge has arrived too.
-        edges.sort_by_key(|edge| edge.reach == Reach::Note);
+        edges.sort_by_key(|edge| edge.kind == EdgeKind::Note);
         for edge in edges {
             if !keys(&edge).iter().all(|key| fetch.known.contains(key)) {
                 fetch.known.extend(keys_with_note(&edge));
@@ -510,7 +513,7 @@ impl Exchange {
         }
         fetch.count += fresh.len();
         fetch.bytes_left = fetch.bytes_left.saturating_sub(size.len() as u64);
-        if fresh.iter().any(|edge| edge.reach == Reach::Forget) {
+        if fresh.iter().any(|edge| edge.kind == EdgeKind::Forget) {
             self.catalog = None;
         }
         if store.store(&fresh).is_err() || fetch.bytes_left == 0 {
@@ -539,7 +542,7 @@ impl Exchange {
         self.request(Body::Want(want), now);
     }
 
-    /// Does what is due.
+    /// Handles expired timers, and starts or continues a fetch.
     pub(super) fn advance(&mut self, mut store: Option<&mut dyn EdgeStore>, now: Instant) {
         if Some(now) >= self.announce_at && !self.notes.is_empty() {
             self.announce_at = Some(now + NOTES_INTERVAL);
@@ -563,13 +566,15 @@ impl Exchange {
         }
         self.catalog.take_if(|(_, used)| *used + TIMEOUT < now);
         self.unsent
-            .retain(|_, rest| now <= rest.since + REST + TIMEOUT);
+            .retain(|_, rest| now <= rest.since + PAUSE_TIME + TIMEOUT);
     }
 
     fn next_phase(&self, now: Instant) -> Phase {
         match self.is_awaited {
             true => Phase::Urgent,
-            false => Phase::Working { until: now + SPELL },
+            false => Phase::Working {
+                until: now + WORK_TIME,
+            },
         }
     }
 
@@ -577,14 +582,14 @@ impl Exchange {
     fn continue_fetch(&mut self, now: Instant) -> Option<Fetch> {
         let phase = self.next_phase(now);
         let fetch = self.fetch.as_mut()?;
-        let is_over = matches!(fetch.phase, Phase::Resting { until, .. } if until <= now);
+        let is_over = matches!(fetch.phase, Phase::Paused { until, .. } if until <= now);
         if (is_over || self.is_awaited)
-            && let Phase::Resting { next, .. } = std::mem::replace(&mut fetch.phase, phase)
+            && let Phase::Paused { next, .. } = std::mem::replace(&mut fetch.phase, phase)
         {
             self.request(next, now);
             return None;
         }
-        if let Phase::Resting { .. } = fetch.phase {
+        if let Phase::Paused { .. } = fetch.phase {
             return None;
         }
         if fetch.deadline < now {
@@ -604,14 +609,17 @@ impl Exchange {
             .take_if(|it| it.asking.is_none() && it.awaited.is_empty())?;
         fetch.extents.retain(|node, _| !fetch.silent.contains(node));
         if fetch.bytes_left == 0 {
-            fetch.extents.values_mut().for_each(|it| it.settled = 0);
+            fetch
+                .extents
+                .values_mut()
+                .for_each(|it| it.indexed_until = 0);
         }
         let silent = Vec::from_iter(fetch.silent.iter().copied());
         self.outputs.push(Output::Ended(silent));
         Some(fetch)
     }
 
-    /// The nodes to ask, and the version from which on.
+    /// The nodes to ask, and the version at which to start.
     fn choose(&self, compared: &Compared, phase: &Phase) -> (BTreeSet<u32>, u64) {
         let step = match phase {
             Phase::Urgent => 1,
@@ -630,8 +638,8 @@ impl Exchange {
         let (awaited, since) = self.choose(store.compared(), &phase);
         let room = store.room();
         (self.is_due, self.number) = (false, self.number.wrapping_add(1));
-        let begun = self.survey(store, now).begin(since, room.oldest);
-        let Some(Beginning {
+        let begun = self.scanner(store, now).begin(since, room.oldest);
+        let Some(FetchStart {
             horizon,
             sums,
             forgotten,
@@ -668,8 +676,8 @@ impl Exchange {
         });
     }
 
-    fn survey<'a>(&'a mut self, store: &'a mut dyn EdgeStore, now: Instant) -> Survey<'a> {
-        Survey {
+    fn scanner<'a>(&'a mut self, store: &'a mut dyn EdgeStore, now: Instant) -> Scanner<'a> {
+        Scanner {
             store,
             cached: &mut self.catalog,
             node: self.node,

@@ -7,7 +7,7 @@ use pmxcfs_client::clock;
 use super::*;
 use crate::{
     history::{
-        changes::{Between, Made, Published},
+        changes::{Published, SeenChange, Transition},
         fuzzing::Memory,
         recorder::Recorder,
     },
@@ -34,12 +34,12 @@ impl Pair {
         let mut giver = Memory::default();
         let mut recorder = Recorder::new(&giver.log, Arc::default(), 1000);
         let mut tree = (*giver.tree).clone();
-        let made = [create("large"), put("large", "x".repeat(LARGE))].map(|op| Made {
+        let made = [create("large"), put("large", "x".repeat(LARGE))].map(|op| SeenChange {
             change: tree.apply(&op, stamp(1, 1001)).change.unwrap(),
             author: None,
             seen: 1001,
         });
-        let (new, between) = (Arc::new(tree), Between::Changes(made.into()));
+        let (new, between) = (Arc::new(tree), Transition::Changes(made.into()));
         let old = std::mem::replace(&mut giver.tree, Arc::clone(&new));
         recorder.follow(Published { old, new, between }, 0, 1001);
         giver.log.edges = recorder.close().edges;
@@ -214,7 +214,7 @@ fn node_that_is_left_out_is_named_but_not_awaited() {
     let (exchange, log) = &mut pair.nodes[1];
     exchange.fetch_now();
     exchange.advance(Some(log), pair.now);
-    exchange.do_without(&[1]);
+    exchange.skip_nodes(&[1]);
     exchange.advance(Some(log), pair.now);
     assert_eq!(exchange.take_outputs().pop(), Some(Output::Ended(vec![1])));
 }
@@ -225,7 +225,7 @@ fn comparison_is_repeated_for_older_gains() {
     let earlier = Extent {
         start: 50,
         holes: Vec::new(),
-        settled: 100,
+        indexed_until: 100,
     };
     pair.nodes[1].1.compared.insert(1, earlier);
     assert_eq!(pair.finish(|_| {}), (true, Vec::new()));

@@ -1,4 +1,4 @@
-//! What a node answers to a request to forget.
+//! The format of a node's answer to a request to forget.
 //!
 //! After a success, the answer is:
 //!
@@ -26,10 +26,10 @@ const DONE: &str = "done 2";
 const CLEARED: &str = "database cleared";
 /// The maximum number of findings in an answer, which must fit into a file.
 const FINDINGS_MAX: usize = 200;
-/// The most bytes of its names of files that have lost versions.
+/// The maximum total size of the listed names of files that have lost versions.
 const REMOVED_MAX: usize = 128 << 10;
 
-/// How far a node got.
+/// The result of a request on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It has removed the path and its copies.
@@ -61,7 +61,7 @@ impl Finding {
 /// The answer of one node. All names are printable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// How far the node has come.
+    /// Whether the node has carried out the request.
     pub outcome: Outcome,
     /// How many records it has erased.
     pub records: usize,
@@ -73,7 +73,7 @@ pub struct Answer {
     pub findings: BTreeMap<String, Finding>,
     /// How many more findings there were.
     pub omitted: usize,
-    /// What the node has to say about its backups that have the content.
+    /// The node's backups that have the content.
     pub backups: Vec<String>,
 }
 

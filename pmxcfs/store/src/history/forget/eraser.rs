@@ -18,7 +18,7 @@ use super::{
     order::{NO_PATH, Subject},
 };
 use crate::history::{
-    edge::{Edge, Log, Reach},
+    edge::{Edge, EdgeKind, Log},
     record::{Entry, Event, Record},
 };
 
@@ -31,7 +31,7 @@ struct Move<'a> {
     content: Option<&'a Bytes>,
 }
 
-/// Removes the content of one path, or the versions with one text.
+/// A filter that removes the content of one path, or the versions that contain one text.
 #[derive(Debug)]
 pub(in crate::history) struct Eraser {
     path: Vec<u8>,
@@ -227,7 +227,7 @@ fn moves<'a>(entries: &[&'a Entry]) -> Vec<Move<'a>> {
     entries.iter().filter_map(step).collect()
 }
 
-/// What a node has forgotten, and must not take back from another one.
+/// A node's tombstones: what it has forgotten, and must not fetch back from another node.
 #[derive(Clone, Debug, Default)]
 pub(in crate::history) struct Forgotten {
     /// Each path, with the version of the tree in which it was forgotten.
@@ -242,7 +242,7 @@ pub(in crate::history) struct Forgotten {
 impl Forgotten {
     /// Notes the requests and erased copies in these edges.
     pub(in crate::history) fn learn(&mut self, edges: &[Edge]) {
-        for edge in edges.iter().filter(|edge| edge.reach == Reach::Forget) {
+        for edge in edges.iter().filter(|edge| edge.kind == EdgeKind::Forget) {
             let request = (edge.path.clone(), edge.since);
             if !self.paths.contains(&request) {
                 self.paths.push(request);

@@ -10,15 +10,15 @@
 //! | `needle` | finds a text by its hashes |
 //! | `names` | recognizes the copies that editors make |
 //! | `eraser` | finds the records of a path and of its copies, or those with a text, and removes them |
-//! | `remains` | lists what is removed, and the files that stay |
+//! | `leftovers` | lists what is removed, and the files that stay |
 //! | `answer` | what a node reports |
 
 mod answer;
 mod eraser;
+mod leftovers;
 mod names;
 mod needle;
 mod order;
-mod remains;
 #[cfg(test)]
 mod tests;
 
@@ -48,7 +48,7 @@ pub use self::{
 };
 pub(super) use self::{
     eraser::{Eraser, Forgotten},
-    remains::versions_by_file,
+    leftovers::versions_by_file,
 };
 use crate::{
     backups::Source,
@@ -71,15 +71,15 @@ pub(super) struct Request {
     pub(super) version: u64,
 }
 
-/// The node that answers requests.
-pub(super) struct Answerer {
+/// This node's side of the protocol: it checks for pending requests, and writes the answers.
+pub(super) struct Responder {
     pub(super) backend: Weak<dyn Backend>,
     pub(super) scrubber: Scrubber,
     pub(super) node: String,
     pub(super) mountpoint: PathBuf,
 }
 
-impl std::fmt::Debug for Answerer {
+impl std::fmt::Debug for Responder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Answerer").finish_non_exhaustive()
     }
@@ -100,7 +100,7 @@ pub(super) fn requests(tree: &Tree) -> Vec<Request> {
     names.filter_map(|(name, _)| request(name)).collect()
 }
 
-impl Answerer {
+impl Responder {
     fn answer_path(&self, request: &Request) -> Vec<u8> {
         [&request.file[..], b".", self.node.as_bytes()].concat()
     }
@@ -138,7 +138,7 @@ impl Answerer {
             let source = Source::read(backup, &self.node);
             source.map_or(true, |it| is_in_database(eraser, &it.database, present))
         };
-        let backups = super::attempt("list the backups", database::backups(database));
+        let backups = super::log_failure("list the backups", database::backups(database));
         let backups = backups.into_iter().flatten();
         let name = |backup: PathBuf| printable(backup.as_os_str().as_bytes());
         backups.filter(may_hold).map(name).collect()

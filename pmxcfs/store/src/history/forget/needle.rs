@@ -1,4 +1,4 @@
-//! Finds a text without knowing it. Free of I/O.
+//! A Rabin-Karp search for a text of which only hashes are known. Free of I/O.
 //!
 //! A request stays in the tree until all nodes have seen it, so it has only the text's length and salted hashes. A
 //! rolling hash picks the few places at which the digest is computed.
@@ -7,12 +7,12 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
-/// Recognizes a text, but does not give it away.
+/// The length and salted hashes of a text, which identify it without revealing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Needle {
     len: usize,
     salt: u64,
-    /// The top of the rolling hash. That hash is linear, so all of it would give a short text away.
+    /// The top of the rolling hash. That hash is linear, so all of it would reveal a short text.
     filter: u16,
     digest: u128,
 }
@@ -28,7 +28,7 @@ impl Needle {
         }
     }
 
-    /// Reads what it prints.
+    /// Parses the output of `Display`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split(' ');
         Some(Self {

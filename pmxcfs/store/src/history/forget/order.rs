@@ -1,4 +1,4 @@
-//! What a request asks for.
+//! The format of a request to forget.
 //!
 //! `priv/forget/ID` has one of these:
 //!
@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use super::needle::Needle;
 
-/// Stands for a text where a forgotten path is expected. No file has this path.
+/// The placeholder for the forgotten path in a request for a text. No file has this path.
 pub(super) const NO_PATH: &[u8] = b"\0";
 
 /// What is to be forgotten.

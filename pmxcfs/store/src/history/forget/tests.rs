@@ -6,7 +6,7 @@ use proptest::{collection::vec, prelude::*};
 
 use super::{names::*, *};
 use crate::history::{
-    edge::{Edge, Log, Reach},
+    edge::{Edge, EdgeKind, Log},
     record::{Entry, Event, Kind, Record},
 };
 
@@ -52,7 +52,7 @@ fn with_content(entries: &[Entry]) -> Vec<String> {
 /// Forgets `d/key`. Returns the records that are left, and the findings.
 fn forget(log: &[Entry], present: &[Entry]) -> (Vec<String>, Vec<(String, Finding)>) {
     let eraser = Eraser::new(log.iter().chain(present), b"d/key", u64::MAX);
-    let findings = eraser.remains(present);
+    let findings = eraser.leftovers(present);
     let mut left = log.to_vec();
     eraser.erase(&mut left);
     (with_content(&left), Vec::from_iter(findings))
@@ -144,7 +144,7 @@ fn text_is_erased_everywhere_and_not_taken_back() {
         ("b", Finding::Current),
     ];
     assert_eq!(
-        eraser.remains(&given[2..]),
+        eraser.leftovers(&given[2..]),
         findings.map(|it| (it.0.to_owned(), it.1)).into()
     );
     assert_eq!(versions_by_file(&Vec::from_iter(&given))["a"], 2);
@@ -154,7 +154,7 @@ fn text_is_erased_everywhere_and_not_taken_back() {
 
     let request = |path, version| Edge {
         path,
-        ..Edge::at(Reach::Forget, version, 0, 0)
+        ..Edge::at(EdgeKind::Forget, version, 0, 0)
     };
     let (mut forgotten, mut given) = (Forgotten::default(), [edge(given)]);
     forgotten.learn(&[request("older".into(), 1), own, request(subject.path(), 9)]);
@@ -198,7 +198,7 @@ fn erased_copy_is_not_taken_back() {
     Eraser::new(log.entries(), b"d/key", 9).erase_all(&mut log);
     log.edges.push(Edge {
         path: "d/key".into(),
-        ..Edge::at(Reach::Forget, 9, 0, 0)
+        ..Edge::at(EdgeKind::Forget, 9, 0, 0)
     });
     let mut stored = Log::default();
     stored.read(log.encode().into());
@@ -214,7 +214,7 @@ fn erased_copy_is_not_taken_back() {
     forgotten.erase(&mut given);
     assert_eq!(with_content(&given[0].entries), ["draft@5", "d/key@9"]);
 
-    // The mark is enough, without the move.
+    // The checksum is enough, without the move.
     let (mut forgotten, mut given) = (Forgotten::default(), [edge(vec![copy])]);
     stored.edges[0].entries.truncate(1);
     forgotten.learn(&stored.edges);

@@ -11,12 +11,12 @@ use tempfile::TempDir;
 use super::bytes_read;
 use crate::history::{
     chain::Chain,
-    edge::{Edge, Log, Mark, Reach},
+    edge::{Checksum, Edge, EdgeKind, Log},
     excerpt::{self, Changes},
     index::{self, Index},
+    maintenance::{self, Backlog, SavedState},
     record::{Entry, Event, Kind, Record},
     segments::{self, Limits},
-    upkeep::{self, Backlog, Memo},
 };
 
 const PATHS: [&str; 6] = ["a", "b", "c", "d", TEMPORARY, STATUS];
@@ -40,31 +40,33 @@ fn entry(path: &'static str, version: u64) -> Entry {
 struct Files {
     dir: TempDir,
     /// The state of the cluster in each version.
-    marks: Vec<Mark>,
+    checksums: Vec<Checksum>,
     segment: u64,
     /// Each edge has its number as its time.
     count: u32,
 }
 
 impl Files {
-    fn new(marks: Vec<Mark>) -> Self {
+    fn new(checksums: Vec<Checksum>) -> Self {
         Self {
             dir: tempfile::tempdir().unwrap(),
-            marks,
+            checksums,
             segment: 0,
             count: 0,
         }
     }
 
     /// An edge between two versions of the cluster.
-    fn edge(&self, reach: Reach, since: usize, version: usize) -> Edge {
-        let (before, after) = (self.marks[since], self.marks[version]);
+    fn edge(&self, kind: EdgeKind, since: usize, version: usize) -> Edge {
+        let (before, after) = (self.checksums[since], self.checksums[version]);
         let returns = |at: &usize| {
-            self.marks[*at - 1] != self.marks[*at] && self.marks[..*at].contains(&self.marks[*at])
+            self.checksums[*at - 1] != self.checksums[*at]
+                && self.checksums[..*at].contains(&self.checksums[*at])
         };
-        let left_out = (since + 1..version).filter(|at| returns(at) && self.marks[*at] == before);
+        let left_out =
+            (since + 1..version).filter(|at| returns(at) && self.checksums[*at] == before);
         let gaps = left_out.map(|at| entry(TEMPORARY, at as u64).omitted());
-        let path = match self.marks[version - 1] == after {
+        let path = match self.checksums[version - 1] == after {
             true => STATUS,
             false if returns(&version) => TEMPORARY,
             false => PATHS[version % 4],
@@ -74,7 +76,7 @@ impl Files {
             since: since as u64,
             before,
             entries: entries.filter(|_| since < version).collect(),
-            ..Edge::at(reach, version as u64, after, 0)
+            ..Edge::at(kind, version as u64, after, 0)
         }
     }
 
@@ -103,7 +105,10 @@ impl Files {
         let Some(backlog) = Backlog::find(dir).unwrap() else {
             return false;
         };
-        if !backlog.index_some(dir, &Memo::default(), most).unwrap() {
+        if !backlog
+            .index_some(dir, &SavedState::default(), most)
+            .unwrap()
+        {
             index::remove(dir).unwrap();
         }
         true
@@ -122,7 +127,7 @@ impl Files {
             let chain = Chain::to(log, log.tip().unwrap());
             let is_asked = |edge: &&Edge| {
                 let has_path = edge.entries.iter().any(|it| it.record.path == path);
-                has_path || !matches!(edge.reach, Reach::Changes | Reach::Note)
+                has_path || !matches!(edge.kind, EdgeKind::Changes | EdgeKind::Note)
             };
             let edges = Vec::from_iter(chain.edges().filter(is_asked).map(|edge| edge.time));
             let start = (chain.floor, chain.start());
@@ -151,14 +156,14 @@ impl Files {
         assert_eq!(found, wanted, "{versions:?} in\n{}", self.shape());
     }
 
-    /// Compares what a complete index has in the past with the chain of its segments.
+    /// Compares the ancestors in a complete index with the chain of its segments.
     fn check_index(&self) {
         let dir = self.dir.path();
         let files = segments::list(dir).unwrap();
         let closed = segments::read(dir, &files[..files.len() - 1]).unwrap();
         let chain = Chain::to(&closed, closed.tip().unwrap());
         let indexed = Index::read(dir).unwrap().edges().unwrap().into_iter();
-        let mut past = Vec::from_iter(indexed.filter(|it| it.is_past).map(|it| it.time));
+        let mut past = Vec::from_iter(indexed.filter(|it| it.is_ancestor).map(|it| it.time));
         past.sort_unstable();
         let mut wanted = Vec::from_iter(chain.edges().map(|edge| edge.time));
         wanted.sort_unstable();
@@ -168,9 +173,9 @@ impl Files {
     /// A line for each segment.
     fn shape(&self) -> String {
         let edge = |it: &Edge| {
-            let (number, reach, copy) = (it.time, it.reach, if it.is_copy { "*" } else { "" });
+            let (number, kind, copy) = (it.time, it.kind, if it.is_copy { "*" } else { "" });
             let (since, before, version, after) = (it.since, it.before, it.version, it.after);
-            format!("#{number}{copy} {reach:?} {since}:{before}-{version}:{after}, ")
+            format!("#{number}{copy} {kind:?} {since}:{before}-{version}:{after}, ")
         };
         let line = |file| {
             let log = segments::read(self.dir.path(), &[file]).unwrap();
@@ -204,18 +209,18 @@ impl Node {
             prunings: None,
         };
         for version in 3..Self::VERSIONS + 10 {
-            let mark = match node.below(10) {
-                0..3 => node.files.marks[version - 1],
+            let checksum = match node.below(10) {
+                0..3 => node.files.checksums[version - 1],
                 3 => {
                     let back = 2 + node.below(2);
-                    node.files.marks[version - back]
+                    node.files.checksums[version - back]
                 }
                 _ => version as u64 + 1,
             };
-            node.files.marks.push(mark);
+            node.files.checksums.push(checksum);
         }
         let first = 1 + node.below(12);
-        node.record(Reach::Start, first, first);
+        node.record(EdgeKind::Start, first, first);
         node
     }
 
@@ -223,8 +228,8 @@ impl Node {
         self.random.next_u32() as usize % limit
     }
 
-    fn record(&mut self, reach: Reach, since: usize, version: usize) {
-        self.append(self.files.edge(reach, since, version), false);
+    fn record(&mut self, kind: EdgeKind, since: usize, version: usize) {
+        self.append(self.files.edge(kind, since, version), false);
         self.version = version;
     }
 
@@ -232,7 +237,7 @@ impl Node {
         self.files.append(edge, is_copy);
         if self.below(6) == 0 {
             self.files.seal();
-            self.keep_up();
+            self.maintain();
         }
         if self.below(2) == 0 {
             self.ask();
@@ -248,7 +253,7 @@ impl Node {
         self.counts[1] += usize::from(is_excerpt);
     }
 
-    fn keep_up(&mut self) {
+    fn maintain(&mut self) {
         match self.below(8) {
             0 => return,
             1 => index::remove(self.files.dir.path()).unwrap(),
@@ -274,7 +279,8 @@ impl Node {
             _ => (before.encode().len() * (6 + self.below(12)) / 8, 1 << 30),
         };
         let (size, age) = (size as u64, age as u64);
-        let loses_tip = upkeep::prune(self.files.dir.path(), Limits { size, age }, now).unwrap();
+        let loses_tip =
+            maintenance::prune(self.files.dir.path(), Limits { size, age }, now).unwrap();
         let (after, is_indexed) = (self.files.whole(), index::exists(self.files.dir.path()));
         if let Some([all, indexed, needless]) = self.prunings.as_mut().filter(|_| after != before) {
             (*all, *indexed) = (*all + 1, *indexed + usize::from(is_indexed));
@@ -284,7 +290,7 @@ impl Node {
             self.files.check_index();
         }
         if loses_tip {
-            let start = self.files.edge(Reach::Start, self.version, self.version);
+            let start = self.files.edge(EdgeKind::Start, self.version, self.version);
             self.files.append(start, false);
         }
         self.ask();
@@ -292,8 +298,13 @@ impl Node {
 
     /// The last version up to which only status files have changed after this one.
     fn last_alike(&self, version: usize) -> usize {
-        let marks = &self.files.marks[version..Self::VERSIONS.max(version + 1)];
-        version + marks.iter().take_while(|it| **it == marks[0]).count() - 1
+        let checksums = &self.files.checksums[version..Self::VERSIONS.max(version + 1)];
+        version
+            + checksums
+                .iter()
+                .take_while(|it| **it == checksums[0])
+                .count()
+            - 1
     }
 
     /// Copies what another node has recorded of some versions.
@@ -303,10 +314,10 @@ impl Node {
         while since < end {
             let version = self.version.min(since + [1, 1, 1, 2, 3][self.below(5)]);
             edges.push(match self.below(16) {
-                0 => self.files.edge(Reach::Jump, since, end),
-                1 => self.files.edge(Reach::Start, version, version),
-                2 => self.files.edge(Reach::Note, version, version),
-                _ => self.files.edge(Reach::Changes, since, version),
+                0 => self.files.edge(EdgeKind::Jump, since, end),
+                1 => self.files.edge(EdgeKind::Start, version, version),
+                2 => self.files.edge(EdgeKind::Note, version, version),
+                _ => self.files.edge(EdgeKind::Changes, since, version),
             });
             since = version;
         }
@@ -318,26 +329,26 @@ impl Node {
 
     /// Makes a change that the cluster never had, and then gets one of the cluster's trees.
     fn fork(&mut self) {
-        let mut edge = (self.files).edge(Reach::Changes, self.version, self.version + 1);
+        let mut edge = (self.files).edge(EdgeKind::Changes, self.version, self.version + 1);
         edge.after += 100 * u64::from(self.files.count);
         self.append(edge, false);
         let version = (self.version + self.below(7)).saturating_sub(2).max(1);
-        self.record(Reach::Start, version, version);
+        self.record(EdgeKind::Start, version, version);
     }
 
     fn step(&mut self) {
         let (version, far) = (self.version, self.version + 2 + self.below(7));
         match self.below(24) {
-            0..4 => self.record(Reach::Jump, version, far),
-            4 => self.record(Reach::Gap, version, far),
+            0..4 => self.record(EdgeKind::Jump, version, far),
+            4 => self.record(EdgeKind::Gap, version, far),
             5 => self.fork(),
             6..11 => self.fetch(),
-            11..14 => self.record(Reach::Changes, version, version + 2),
+            11..14 => self.record(EdgeKind::Changes, version, version + 2),
             14..18 => {
                 let since = self.last_alike(version);
-                self.record(Reach::Changes, since, since + 1);
+                self.record(EdgeKind::Changes, since, since + 1);
             }
-            _ => self.record(Reach::Changes, version, version + 1),
+            _ => self.record(EdgeKind::Changes, version, version + 1),
         }
     }
 }
@@ -364,7 +375,12 @@ fn excerpt_has_chain_of_whole_log() {
 
 /// Whether an edge with only samples has changed or gone that has some of its versions in common with another.
 fn has_thinned_overlap(before: &Log, after: &Log) -> bool {
-    let changes = || before.edges.iter().filter(|it| it.reach == Reach::Changes);
+    let changes = || {
+        before
+            .edges
+            .iter()
+            .filter(|it| it.kind == EdgeKind::Changes)
+    };
     let mut thinned = changes().filter(|it| it.is_idle() && !after.edges.contains(it));
     thinned.any(|one| {
         let mut others = changes().filter(|it| (it.since, it.version) != (one.since, one.version));
@@ -420,7 +436,7 @@ fn excerpt_has_chain_of_whole_log_with_new_seeds() {
 fn long_log(count: usize) -> Files {
     let mut files = Files::new(Vec::from_iter(0..=count as u64));
     for version in 1..=count {
-        let mut edge = files.edge(Reach::Changes, version - 1, version);
+        let mut edge = files.edge(EdgeKind::Changes, version - 1, version);
         let (data, from) = (vec![b'x'; 4000].into(), None);
         edge.entries[0].record.event = Event::Written { data, from };
         // With such pauses, no version is only a sample.
@@ -436,7 +452,7 @@ fn many_segments_are_joined() {
     let (files, size, age) = (long_log(300), 64 << 20, 1 << 30);
     let (dir, whole) = (files.dir.path(), files.whole());
     while files.index(u64::MAX) {}
-    upkeep::prune(dir, Limits { size, age }, 1000).unwrap();
+    maintenance::prune(dir, Limits { size, age }, 1000).unwrap();
     assert_eq!(segments::list(dir).unwrap().len(), 3);
     assert!(files.whole() == whole);
 }
@@ -454,10 +470,10 @@ fn pruning_reads_only_what_it_removes() {
     let (files, limits) = full_log();
     let dir = files.dir.path();
     // The first one joins all segments.
-    upkeep::prune(dir, limits, files.count).unwrap();
+    maintenance::prune(dir, limits, files.count).unwrap();
     while files.index(u64::MAX) {}
     let (size, before) = (limits.size / 16 * 15 - 2000, bytes_read());
-    upkeep::prune(dir, Limits { size, ..limits }, files.count).unwrap();
+    maintenance::prune(dir, Limits { size, ..limits }, files.count).unwrap();
     while files.index(u64::MAX) {}
     let read = bytes_read() - before;
     assert!(read < size / 2, "{read} of {size}");
@@ -474,7 +490,7 @@ fn damage_that_pruning_drops_leaves_a_hole() {
     let modified = segment.metadata().unwrap().modified().unwrap();
     (&segment).write_all(b"rot").unwrap();
     segment.set_modified(modified).unwrap();
-    upkeep::prune(files.dir.path(), limits, files.count).unwrap();
+    maintenance::prune(files.dir.path(), limits, files.count).unwrap();
     while files.index(u64::MAX) {}
     files.check_index();
 }
@@ -494,10 +510,10 @@ fn indexing_tells_readers_of_its_progress() {
 #[test]
 fn hole_is_filled_across_two_segments() {
     let mut files = Files::new(Vec::from_iter(1..=9));
-    files.append(files.edge(Reach::Changes, 0, 1), false);
-    files.append(files.edge(Reach::Jump, 1, 7), false);
+    files.append(files.edge(EdgeKind::Changes, 0, 1), false);
+    files.append(files.edge(EdgeKind::Jump, 1, 7), false);
     for version in (2..=7).rev() {
-        files.append(files.edge(Reach::Changes, version - 1, version), true);
+        files.append(files.edge(EdgeKind::Changes, version - 1, version), true);
         if version == 4 {
             files.seal();
         }
@@ -510,13 +526,13 @@ fn hole_is_filled_across_two_segments() {
 #[test]
 fn note_leaves_the_past_with_its_bridge() {
     let mut files = Files::new(vec![1, 2, 2, 2, 3]);
-    files.append(files.edge(Reach::Changes, 0, 1), false);
-    files.append(files.edge(Reach::Note, 3, 3), true);
-    files.append(files.edge(Reach::Jump, 3, 4), false);
+    files.append(files.edge(EdgeKind::Changes, 0, 1), false);
+    files.append(files.edge(EdgeKind::Note, 3, 3), true);
+    files.append(files.edge(EdgeKind::Jump, 3, 4), false);
     files.seal();
     while files.index(u64::MAX) {}
     files.check_index();
-    files.append(files.edge(Reach::Changes, 2, 4), true);
+    files.append(files.edge(EdgeKind::Changes, 2, 4), true);
     files.seal();
     while files.index(u64::MAX) {}
     files.check_index();
@@ -526,11 +542,11 @@ fn note_leaves_the_past_with_its_bridge() {
 #[test]
 fn note_leaves_the_past_with_its_start() {
     let mut files = Files::new(vec![1, 2, 3]);
-    files.append(files.edge(Reach::Start, 1, 1), false);
-    files.append(files.edge(Reach::Note, 1, 1), true);
+    files.append(files.edge(EdgeKind::Start, 1, 1), false);
+    files.append(files.edge(EdgeKind::Note, 1, 1), true);
     files.seal();
     while files.index(u64::MAX) {}
-    files.append(files.edge(Reach::Start, 2, 2), false);
+    files.append(files.edge(EdgeKind::Start, 2, 2), false);
     files.seal();
     while files.index(u64::MAX) {}
     files.check_index();

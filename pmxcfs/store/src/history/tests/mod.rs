@@ -135,11 +135,11 @@ fn released_index_is_used_and_gives_the_same_answers() {
     // A list of recent changes does no work for the other files, and shows the same.
     let tree = crate::database::check(&database).unwrap().tree;
     let last = read(&database, &[], Changes::Last(b"", 2, &tree)).unwrap();
-    let recent = Timeline::of_recent(&last, &tree, TreeMark::of(&tree), None).lines;
+    let recent = Timeline::of_recent(&last, &tree, TreeChecksum::of(&tree), None).lines;
     let all = Timeline::new(&last, &tree).lines;
     assert!(recent.len() < all.len());
     for (path, line) in all {
-        let is_old = |it: &Listed| it.is_current && it.entry.record.version < last.since;
+        let is_old = |it: &ListedVersion| it.is_current && it.entry.record.version < last.since;
         match recent.get(&path) {
             Some(found) => assert_eq!(found.listed, line.listed),
             None => assert!(line.listed.iter().all(is_old)),
@@ -170,8 +170,8 @@ fn released_history_is_whole_with_any_index() {
     );
     let tree = Arc::new(crate::database::check(&database).unwrap().tree);
     disk.begin(disk.read_end(), &tree);
-    while disk.needs_upkeep() {
-        disk.keep_up().unwrap();
+    while disk.needs_maintenance() {
+        disk.maintain().unwrap();
     }
     assert_ne!(
         disk.read(Changes::None).unwrap().since,

@@ -12,12 +12,12 @@ use rand_pcg::Pcg64Mcg;
 
 use crate::{
     history::{
-        changes::{Between, Made, Published},
+        changes::{Published, SeenChange, Transition},
         edge::{Log, path_in},
         exchange::{Exchange, Message, Output},
         fuzzing::Memory,
-        moments::Unplaced,
         recorder::Recorder,
+        time_index::UnresolvedTime,
         timeline::{Origin, State, Timeline},
     },
     test_support::{create, delete, mkdir, put, rename, stamp, touch},
@@ -30,30 +30,26 @@ struct Node {
     recorder: Option<Recorder>,
     exchange: Exchange,
     /// Changes that are not recorded yet, and whether the last edge of the log is open.
-    waiting: Vec<Made>,
+    waiting: Vec<SeenChange>,
     is_open: bool,
-    behind: u32,
+    lag: u32,
 }
 
 impl Node {
     fn start(&mut self, now: u32) {
         let tree = Arc::clone(&self.disk.tree);
-        self.recorder = Some(Recorder::new(&self.disk.log, tree, now - self.behind));
+        self.recorder = Some(Recorder::new(&self.disk.log, tree, now - self.lag));
         (self.exchange, self.is_open) = (Exchange::default(), false);
         self.waiting.clear();
     }
 
-    fn follow(&mut self, between: Between, now: u32) {
+    fn follow(&mut self, between: Transition, now: u32) {
         let Some(recorder) = &mut self.recorder else {
             return;
         };
         let (old, new) = (Arc::clone(&recorder.tree), Arc::clone(&self.disk.tree));
-        recorder.follow(
-            Published { old, new, between },
-            now.into(),
-            now - self.behind,
-        );
-        let round = recorder.take_round();
+        recorder.follow(Published { old, new, between }, now.into(), now - self.lag);
+        let round = recorder.take_batch();
         if round.edges.is_empty() && round.open.is_none() {
             return;
         }
@@ -65,19 +61,19 @@ impl Node {
 
     fn record(&mut self, now: u32) {
         let made = std::mem::take(&mut self.waiting);
-        self.follow(Between::Changes(made), now);
+        self.follow(Transition::Changes(made), now);
     }
 
     /// Runs outside the cluster for a moment.
     fn work_alone(&mut self, ops: &[Op], now: u32) {
         self.start(now);
         for op in ops {
-            let seen = now - self.behind;
+            let seen = now - self.lag;
             let change = Arc::make_mut(&mut self.disk.tree)
                 .apply(op, stamp(0, seen))
                 .change;
             let author = None;
-            self.waiting.extend(change.map(|change| Made {
+            self.waiting.extend(change.map(|change| SeenChange {
                 change,
                 author,
                 seen,
@@ -122,7 +118,7 @@ impl World {
             world.apply(0, &create(name));
             world.apply(0, &put(name, text));
         }
-        world.nodes[2].behind = [0, 300][world.below(2)];
+        world.nodes[2].lag = [0, 300][world.below(2)];
         for node in &mut world.nodes {
             node.disk.tree = Arc::clone(&world.tree);
             node.start(world.now);
@@ -143,7 +139,7 @@ impl World {
     fn apply(&mut self, writer: usize, op: &Op) {
         let (id, time) = (
             u32::try_from(writer + 1).unwrap(),
-            self.now - self.nodes[writer].behind,
+            self.now - self.nodes[writer].lag,
         );
         let Some(change) = Arc::make_mut(&mut self.tree)
             .apply(op, stamp(id, time))
@@ -154,10 +150,10 @@ impl World {
         for at in self.online() {
             let (ends_round, node) = (self.below(4) == 0, &mut self.nodes[at]);
             node.disk.tree = Arc::clone(&self.tree);
-            node.waiting.push(Made {
+            node.waiting.push(SeenChange {
                 change: change.clone(),
                 author: (at == writer).then(|| Author::new(id, b"test")),
-                seen: self.now - node.behind,
+                seen: self.now - node.lag,
             });
             if ends_round {
                 node.record(self.now);
@@ -233,11 +229,11 @@ impl World {
         }
         node.start(now);
         node.disk.tree = Arc::clone(&self.tree);
-        node.follow(Between::Transfer, now);
+        node.follow(Transition::Transfer, now);
         // Until it has fetched, it may know the times of some changes only by the wrong clock.
         match self.below(2) {
             0 => drop(self.fetch(at)),
-            _ => self.is_timed &= at == 2 || self.nodes[2].behind == 0,
+            _ => self.is_timed &= at == 2 || self.nodes[2].lag == 0,
         }
     }
 
@@ -326,7 +322,7 @@ impl World {
 
 /// Checks all that is claimed about a version. Returns whether that is all but the busy file.
 fn compare(timeline: &Timeline, version: u64, tree: &Tree) -> bool {
-    let mut is_whole = timeline.doubt(version).is_none();
+    let mut is_whole = timeline.unknown_range(version).is_none();
     for entry in tree.entries().values().filter(|_| is_whole) {
         let path = path_in(tree, entry).unwrap();
         let is_known = timeline.lines.get(&path).is_some_and(|line| line.is_own());
@@ -376,9 +372,9 @@ fn records_that_only_other_nodes_link_to_the_tree_reach_all() {
 /// A wrong clock is noticed whether its node writes, only records, or reads the history.
 #[test]
 fn two_clocks_outvote_one() {
-    for (seed, behind) in [(1, 50_000), (2, 7)] {
+    for (seed, lag) in [(1, 50_000), (2, 7)] {
         let mut world = World::new(seed);
-        world.nodes[2].behind = behind;
+        world.nodes[2].lag = lag;
         let mut points = Vec::new();
         for round in 0..12 {
             world.now += 5;
@@ -401,14 +397,14 @@ fn two_clocks_outvote_one() {
 #[test]
 fn one_clock_does_not_outvote_another() {
     let mut world = World::new(1);
-    (world.nodes[1].recorder, world.nodes[2].behind) = (None, 300);
+    (world.nodes[1].recorder, world.nodes[2].lag) = (None, 300);
     for writer in [0, 2] {
         world.now += 1000;
         world.apply(writer, &put("f0", writer.to_string()));
         let version = world.tree.root().version;
         for reader in [0, 2, 0] {
             let found = world.fetch(reader).version_at(world.now - 100);
-            assert_eq!(found, Err(Unplaced::Disputed(version, version)));
+            assert_eq!(found, Err(UnresolvedTime::Disputed(version, version)));
         }
     }
 }
@@ -418,7 +414,7 @@ fn one_clock_does_not_outvote_another() {
 fn jump_hides_nothing_that_others_have_recorded() {
     for seed in 0..20 {
         let mut world = World::new(seed);
-        world.nodes[2].behind = 0;
+        world.nodes[2].lag = 0;
         world.nodes[2].start(world.now);
         let work = |world: &mut World| {
             for _ in 0..10 {
@@ -441,7 +437,7 @@ fn jump_hides_nothing_that_others_have_recorded() {
         let returning = &mut world.nodes[2];
         returning.start(world.now + 100);
         returning.disk.tree = Arc::clone(&world.tree);
-        returning.follow(Between::Transfer, world.now + 100);
+        returning.follow(Transition::Transfer, world.now + 100);
         let own = Timeline::of_node(&returning.disk.log, &world.tree, Some(3));
         for reader in 0..3 {
             let after = world.fetch(reader);

@@ -18,15 +18,15 @@ use tempfile::TempDir;
 use super::bytes_read;
 use crate::{
     history::{
-        changes::{Between, Made, Published},
+        changes::{Published, SeenChange, Transition},
         disk::Disk,
-        edge::{Edge, Log, Reach, mark_of, path_in},
+        edge::{Edge, EdgeKind, Log, checksum_of, path_in},
         excerpt::{self, Changes},
         exchange::{EdgeStore as _, Exchange, Message, Output},
         forget::{Needle, Subject},
         index,
         segments::{self, Limits},
-        timeline::{Listed, State, Timeline},
+        timeline::{ListedVersion, State, Timeline},
     },
     test_support::{create, delete, mkdir, put, rename, stamp, touch},
 };
@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// What the thread of the history does in one round.
-    fn follow(&mut self, new: &Arc<Tree>, between: Between, now: u32) {
+    fn follow(&mut self, new: &Arc<Tree>, between: Transition, now: u32) {
         let Some((disk, _)) = &mut self.daemon else {
             return;
         };
@@ -82,8 +82,8 @@ impl Node {
         disk.now = now;
         let (_, written) = disk.record(vec![Published { old, new, between }], now.into());
         written.unwrap();
-        while disk.needs_upkeep() {
-            disk.keep_up().unwrap();
+        while disk.needs_maintenance() {
+            disk.maintain().unwrap();
         }
     }
 }
@@ -145,7 +145,7 @@ impl Cluster {
 
     fn start(&mut self, at: usize) {
         self.nodes[at].start(self.limits, self.now);
-        self.nodes[at].follow(&self.tree, Between::Transfer, self.now);
+        self.nodes[at].follow(&self.tree, Transition::Transfer, self.now);
         self.fetch(at);
     }
 
@@ -158,12 +158,12 @@ impl Cluster {
         );
         for node in &mut self.nodes {
             let author = (node.id == writer).then(|| Author::new(0, b"test"));
-            let made = changes.iter().cloned().map(|change| Made {
+            let made = changes.iter().cloned().map(|change| SeenChange {
                 change,
                 author,
                 seen,
             });
-            node.follow(&self.tree, Between::Changes(made.collect()), seen);
+            node.follow(&self.tree, Transition::Changes(made.collect()), seen);
         }
     }
 
@@ -262,8 +262,8 @@ impl Cluster {
             }
         }
         let (disk, _) = &mut *daemons[reader];
-        while disk.needs_upkeep() {
-            disk.keep_up().unwrap();
+        while disk.needs_maintenance() {
+            disk.maintain().unwrap();
         }
         bytes
     }
@@ -290,7 +290,7 @@ impl Cluster {
         if let Some(line) =
             (0..found.len().max(wanted.len())).find(|it| found.get(*it) != wanted.get(*it))
         {
-            let brief = |it: &Listed| (it.entry.record.version, it.entry.kind, it.origin);
+            let brief = |it: &ListedVersion| (it.entry.record.version, it.entry.kind, it.origin);
             let [found, wanted] = [found, wanted].map(|it| it.get(line).map(brief));
             panic!("line {line} of {path:?} on node {at} differs: {found:?}, not {wanted:?}");
         }
@@ -333,7 +333,7 @@ impl Cluster {
         for edge in log
             .edges
             .iter()
-            .filter(|it| is_sure && it.reach == Reach::Changes)
+            .filter(|it| is_sure && it.kind == EdgeKind::Changes)
         {
             let age = u64::from(self.now - edge.seen);
             assert!(
@@ -347,7 +347,7 @@ impl Cluster {
 
 /// Checks all that is claimed about a version. Returns whether that is all but the busy files.
 fn compare(timeline: &Timeline, version: u64, tree: &Tree) -> bool {
-    let mut is_whole = timeline.doubt(version).is_none();
+    let mut is_whole = timeline.unknown_range(version).is_none();
     for entry in tree.entries().values().filter(|_| is_whole) {
         let path = path_in(tree, entry).unwrap();
         let is_known = timeline.lines.get(&path).is_some_and(|line| line.is_own());

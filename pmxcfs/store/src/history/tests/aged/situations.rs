@@ -67,12 +67,12 @@ fn edit_in_local_mode_costs_no_version_and_fetches_only_what_is_missing() {
         let (mut local, seen) = (Arc::clone(&cluster.tree), cluster.now);
         let edit = Arc::make_mut(&mut local).apply(&put("f0", "local"), stamp(0, seen));
         let (change, author) = (edit.change.unwrap(), None);
-        let made = Made {
+        let made = SeenChange {
             change,
             author,
             seen,
         };
-        cluster.nodes[0].follow(&local, Between::Changes(vec![made]), seen);
+        cluster.nodes[0].follow(&local, Transition::Changes(vec![made]), seen);
         cluster.nodes[0].daemon = None;
         cluster.apply(1, &[put("f1", "missed"), put("f0", "local")]);
         cluster.start(0);
@@ -99,7 +99,7 @@ fn pruned_versions_are_fetched_again_only_under_a_higher_limit() {
     let mut restart = |kilobytes| {
         cluster.nodes[0].daemon = None;
         cluster.nodes[0].start(limits(kilobytes, 90), cluster.now);
-        cluster.nodes[0].follow(&cluster.tree, Between::Transfer, cluster.now);
+        cluster.nodes[0].follow(&cluster.tree, Transition::Transfer, cluster.now);
         cluster.fetch(0)
     };
     let bytes = restart(512);
@@ -177,8 +177,8 @@ fn question_costs_no_more_after_a_request_to_forget() {
     };
     let usual = cost(&mut cluster);
     cluster.apply(0, &[mkdir(FORGET_REQUESTS)]);
-    let (version, mark) = (cluster.tree.root().version, mark_of(&cluster.tree));
-    let mut request = Edge::at(Reach::Forget, version, mark, cluster.now);
+    let (version, checksum) = (cluster.tree.root().version, checksum_of(&cluster.tree));
+    let mut request = Edge::at(EdgeKind::Forget, version, checksum, cluster.now);
     request.path = "f0".into();
     for (disk, _) in cluster.nodes.iter_mut().filter_map(|it| it.daemon.as_mut()) {
         disk.store(std::slice::from_ref(&request)).unwrap();
@@ -211,8 +211,8 @@ fn forgetting_leaves_nothing_in_any_file() {
         assert!(!files_with(text).is_empty());
         disk.erase(&subject, u64::MAX).unwrap();
         assert_eq!(files_with(text).first(), None);
-        while disk.needs_upkeep() {
-            disk.keep_up().unwrap();
+        while disk.needs_maintenance() {
+            disk.maintain().unwrap();
         }
         assert_eq!(files_with(text).first(), None);
     }
@@ -236,8 +236,8 @@ fn forgotten_copy_is_not_fetched_back() {
         contents.any(|it| it == "hidden-text")
     };
     assert!(has_text(&cluster));
-    let (version, mark) = (cluster.tree.root().version, mark_of(&cluster.tree));
-    let mut request = Edge::at(Reach::Forget, version, mark, cluster.now);
+    let (version, checksum) = (cluster.tree.root().version, checksum_of(&cluster.tree));
+    let mut request = Edge::at(EdgeKind::Forget, version, checksum, cluster.now);
     (request.path, request.since) = ("secret".into(), version + 1);
     // The other nodes have not heard of the request.
     let (disk, _) = cluster.nodes[0].daemon.as_mut().unwrap();
@@ -309,7 +309,9 @@ fn question_costs_no_more_in_a_longer_log() {
     let bytes = cluster.fetch(0);
     assert!(bytes < 4000, "the last comparison is remembered: {bytes}");
     for (disk, _) in cluster.nodes.iter().filter_map(|it| it.daemon.as_ref()) {
-        let offered = disk.read_part((disk.settled() + 1, u64::MAX)).unwrap();
+        let offered = disk
+            .read_part((disk.indexed_until() + 1, u64::MAX))
+            .unwrap();
         assert!(offered.edges.len() * 10 < all.edges.len());
     }
 

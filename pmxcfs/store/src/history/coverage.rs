@@ -1,15 +1,15 @@
-//! Tells readers which versions of the tree the end of the log stands for.
+//! The range of versions in which the tree had the state of the log's tip, as the daemon announces it to readers.
 //!
 //! The log identifies a state by the content of all files, so a reader would have to load them all to find its tree
 //! there. The daemon knows the answer, and publishes it as a record lock on its lock file. The lock begins at the version
 //! of the last edge, and ends at the last version that the daemon has looked at. It costs no write, ends with the daemon,
-//! and nobody else can open that file to forge it. The `flock` on the same file is independent of it.
+//! and no other user can open that file to forge it. The `flock` on the same file is independent of it.
 
 use std::{fs::File, ops::RangeInclusive, path::Path};
 
 use super::{
-    attempt,
-    behind::{find_lock, set_lock},
+    lag::{find_lock, set_lock},
+    log_failure,
 };
 use crate::database::InstanceLock;
 
@@ -20,7 +20,7 @@ pub(super) fn open(database: &Path) -> Option<File> {
     File::open(database.with_file_name(InstanceLock::FILE)).ok()
 }
 
-/// `None` takes the last announcement back.
+/// Announces the range; `None` withdraws the last announcement.
 pub(super) fn announce(file: &File, covered: Option<Covered>) {
     let bytes = covered.and_then(|it| {
         let count = it.end().checked_sub(*it.start())?.checked_add(1)?;
@@ -28,7 +28,7 @@ pub(super) fn announce(file: &File, covered: Option<Covered>) {
     });
     let announced = set_lock(file, (0, 0), false)
         .and_then(|()| bytes.map_or(Ok(()), |bytes| set_lock(file, bytes, true)));
-    attempt("say how far the log reaches", announced);
+    log_failure("say how far the log reaches", announced);
 }
 
 pub(super) fn read(file: &File) -> Option<Covered> {

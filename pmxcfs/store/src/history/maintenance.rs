@@ -1,10 +1,10 @@
-//! Keeps the index up to date, and the log within its limits.
+//! Maintenance of the log: indexing new segments, and pruning it to its limits.
 //!
 //! Every reader checks the length and time of each segment, so their number must not grow with the log. The daemon
 //! therefore joins neighbours up to 1/64 of the size limit whenever it removes anything, or if there are more than 256.
 //!
-//! Pruning reads and indexes only the segments that it rewrites. The edges that stay keep their place in the past, so the
-//! chain is walked only where edges have left.
+//! Pruning reads and indexes only the segments that it rewrites. The remaining ancestors stay ancestors, so the
+//! chain is walked only where edges were removed.
 
 use std::{collections::BTreeMap, fs::File, io, ops::Range, path::Path};
 
@@ -16,23 +16,23 @@ use pmxcfs_core::{
 };
 
 use super::{
-    behind,
     chain::Chain,
-    edge::{Edge, Log, Mark},
+    edge::{Checksum, Edge, Log},
     excerpt::{Excerpt, Source},
     extent::{Compared, Extent},
     index::{self, Index, LOOSE},
+    lag,
     record::{Kind, list, put_list},
     retention::{Id, Indexed, Plan, SERIES_MIN, samples},
     segments::{self, Limits, Stat},
 };
 
-/// With more segments than this, pruning joins them even if nothing leaves the log.
+/// With more segments than this, pruning joins them even if nothing is removed.
 const SEGMENTS_MAX: usize = 256;
 
-/// What the daemon remembers about its log, in the index.
+/// The daemon's state about its log, which the index keeps across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Memo {
+pub(super) struct SavedState {
     /// The size and the age limit under which the rest was noted.
     pub(super) limits: [u64; 2],
     /// When the log was last pruned, and its size after that.
@@ -41,15 +41,15 @@ pub(super) struct Memo {
     pub(super) compared: Compared,
 }
 
-impl Memo {
-    /// The memo in an index that fits its log.
+impl SavedState {
+    /// Reads it from the index, if that matches the log.
     pub(super) fn read(dir: &Path) -> Option<Self> {
         let index = Index::read(dir).ok()?;
         index.uncovered(&segments::list(dir).ok()?)?;
         Self::decode(&mut Reader::new(index.memo().ok()??.into())).ok()
     }
 
-    /// Does nothing while the log is too small to have an index.
+    /// Stores it in the index, unless the log is too small to have one.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         if index::exists(dir) {
             let index = Index::write(dir)?;
@@ -88,7 +88,7 @@ impl Memo {
     }
 }
 
-/// After a power failure, the index must not know more than the log.
+/// Syncs a segment: after a power failure, the index must not be ahead of the log.
 fn sync(dir: &Path, file: Stat) -> io::Result<()> {
     File::open(segments::path(dir, file.number))?.sync_data()
 }
@@ -100,7 +100,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// `None` if there are none. An index of another log is deleted.
+    /// Finds them; `None` if there are none. An index of another log is deleted.
     pub(super) fn find(dir: &Path) -> Result<Option<Self>> {
         let files = segments::list(dir)?;
         let Some(&last) = files.last().filter(|_| files.len() > 1) else {
@@ -119,7 +119,7 @@ impl Backlog {
 
     /// Indexes the newest of them, since the chain is found from its end: about `most` bytes, or one larger segment in
     /// batches of that size. Returns `false` if the chain no longer has all that the index has in it.
-    pub(super) fn index_some(mut self, dir: &Path, memo: &Memo, most: u64) -> Result<bool> {
+    pub(super) fn index_some(mut self, dir: &Path, memo: &SavedState, most: u64) -> Result<bool> {
         segments::check_room(&File::open(dir)?)?;
         let (mut batch, mut size, mut total) = (Vec::new(), 0, 0);
         while let Some(file) = self.closed.pop().filter(|_| total < most) {
@@ -148,10 +148,10 @@ impl Backlog {
 /// A segment, and a range of its bytes.
 type Piece = (Stat, Range<u64>);
 
-/// Adds pieces of segments to the index, and notes which edges are in the past now. `exposed`: the states into which an
-/// edge is gone, so that another one may take its place. Returns whether the chain still has all that the index has in it.
-fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Mark]) -> Result<bool> {
-    behind::report_progress(dir);
+/// Adds pieces of segments to the index, and updates which edges are ancestors. `exposed`: the states that have lost an
+/// incoming edge, so that another one may take its place. Returns whether the chain still has all that the index has in it.
+fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Checksum]) -> Result<bool> {
+    lag::report_progress(dir);
     let (mut excerpt, mut batch) = (Excerpt::new(dir, index), Vec::new());
     excerpt.needs_content = false;
     for (file, piece) in pieces {
@@ -159,8 +159,8 @@ fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Mark]) -> R
         let content = segments::piece(dir, number, &piece)?;
         batch.push((file, excerpt.add_piece(number, offset, content)));
     }
-    for mark in exposed {
-        excerpt.add(index.others_into(*mark)?)?;
+    for checksum in exposed {
+        excerpt.add(index.non_ancestors_into(*checksum)?)?;
     }
     let (log, sources) = excerpt.finish(0..=u64::MAX)?;
     let chain = log.tip().map(|tip| Chain::to(&log, tip));
@@ -170,12 +170,12 @@ fn add(dir: &Path, index: &mut Index, pieces: Vec<Piece>, exposed: &[Mark]) -> R
     let (past, stretches) = chain.map(|it| (it.edges, it.stretches)).unwrap_or_default();
     let mut by_segment = BTreeMap::<u64, Vec<_>>::new();
     for (at, (source, edge)) in sources.into_iter().zip(&log.edges).enumerate() {
-        let is_past = past.contains(&at);
+        let is_ancestor = past.contains(&at);
         match source {
-            Source::Index(id) => index.set_past(id, is_past)?,
+            Source::Index(id) => index.set_ancestor(id, is_ancestor)?,
             Source::Segment(number, bytes) => {
                 let edges = by_segment.entry(number).or_default();
-                edges.push((bytes, edge, is_past));
+                edges.push((bytes, edge, is_ancestor));
             }
         }
     }
@@ -279,16 +279,16 @@ impl Pruning<'_> {
             }
             for (bytes, edge) in places.into_iter().zip(log.edges) {
                 left.extend(match indexed(bytes.start) {
-                    Some(it) => pruned(&self.plan, it.id, edge).zip(Some(it.is_past)),
+                    Some(it) => pruned(&self.plan, it.id, edge).zip(Some(it.is_ancestor)),
                     None => Some((edge, false)),
                 });
             }
         }
         let mut content = kept.encode();
-        let placed = Vec::from_iter(left.iter().map(|(edge, is_past)| {
+        let placed = Vec::from_iter(left.iter().map(|(edge, is_ancestor)| {
             let start = content.len();
             edge.encode(&mut content);
-            (start..content.len(), edge, *is_past)
+            (start..content.len(), edge, *is_ancestor)
         }));
         if let Some(file) = segments::replace(dir, run, &content)? {
             index.add_piece(file, &kept.loose, placed.into_iter())?;

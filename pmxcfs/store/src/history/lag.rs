@@ -1,11 +1,11 @@
-//! Lets readers wait while the log is behind the tree.
+//! The locks with which readers wait while the log lags behind the tree.
 //!
-//! The daemon records changes in numbered rounds. Until a round is in the log, it holds a record lock on the byte of the
-//! history's directory that has this number. A reader waits only for the rounds that are locked when it begins, since a busy
+//! The daemon records changes in numbered batches. Until a batch is in the log, it holds a record lock on the byte of the
+//! history's directory that has this number. A reader waits only for the batches that are locked when it begins, since a busy
 //! daemon always has another. Readers only test for the locks: if they took one, the daemon could fail to get it, and the next
 //! reader would miss a change.
 //!
-//! During long work, the daemon sets the time of the directory, and readers wait for as long as that changes.
+//! During long work, the daemon touches the directory, and readers wait for as long as its time changes.
 
 use std::{
     fs::File,
@@ -23,19 +23,19 @@ use nix::{
 };
 use pmxcfs_client::clock;
 
-use super::attempt;
+use super::log_failure;
 
 /// How long a reader waits for the log or its index while the daemon makes no progress.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
 
-/// Counts the rounds since the daemon has started.
-pub(super) type RoundNumber = libc::off_t;
+/// Counts the batches since the daemon has started.
+pub(super) type BatchNumber = libc::off_t;
 
-/// The first of some bytes, and their number; 0 stands for all from the first on.
-type Span = (libc::off_t, libc::off_t);
+/// A byte range, as start and length. A length of 0 means unbounded, as for `fcntl`.
+type ByteRange = (libc::off_t, libc::off_t);
 
-fn lock(kind: libc::c_int, (first, count): Span) -> libc::flock {
+fn lock(kind: libc::c_int, (first, count): ByteRange) -> libc::flock {
     libc::flock {
         l_type: kind.try_into().unwrap_or_default(),
         l_whence: 0,
@@ -46,7 +46,7 @@ fn lock(kind: libc::c_int, (first, count): Span) -> libc::flock {
 }
 
 /// Takes or releases a record lock. It is released too when the file is closed.
-pub(super) fn set_lock(file: &File, bytes: Span, is_held: bool) -> nix::Result<()> {
+pub(super) fn set_lock(file: &File, bytes: ByteRange, is_held: bool) -> nix::Result<()> {
     let kind = match is_held {
         true => libc::F_RDLCK,
         false => libc::F_UNLCK,
@@ -54,27 +54,27 @@ pub(super) fn set_lock(file: &File, bytes: Span, is_held: bool) -> nix::Result<(
     fcntl(file, FcntlArg::F_OFD_SETLK(&lock(kind, bytes))).map(drop)
 }
 
-/// A record lock that has any of these bytes. The kernel joins adjacent locks into one.
-pub(super) fn find_lock(file: &File, bytes: Span) -> io::Result<Option<Span>> {
+/// A record lock that overlaps this range. The kernel joins adjacent locks into one.
+pub(super) fn find_lock(file: &File, bytes: ByteRange) -> io::Result<Option<ByteRange>> {
     let mut found = lock(libc::F_WRLCK, bytes);
     fcntl(file, FcntlArg::F_OFD_GETLK(&mut found))?;
     let is_locked = libc::c_int::from(found.l_type) != libc::F_UNLCK;
     Ok(is_locked.then_some((found.l_start, found.l_len)))
 }
 
-/// Tells readers whether the log in this directory lacks a round.
-pub(super) fn announce(dir: &File, round: RoundNumber, is_behind: bool) {
+/// Tells readers whether the log in this directory lacks a batch.
+pub(super) fn announce(dir: &File, batch: BatchNumber, is_behind: bool) {
     // On a file system without locks, readers do not wait.
-    attempt("have readers wait", set_lock(dir, (round, 1), is_behind));
+    log_failure("have readers wait", set_lock(dir, (batch, 1), is_behind));
 }
 
 /// Tells the readers that wait for the log in this directory that the daemon makes progress.
 pub(super) fn report_progress(dir: &Path) {
     let (now, flags) = (TimeSpec::UTIME_NOW, UtimensatFlags::FollowSymlink);
-    attempt("show progress", utimensat(AT_FDCWD, dir, &now, &now, flags));
+    log_failure("show progress", utimensat(AT_FDCWD, dir, &now, &now, flags));
 }
 
-/// A time limit that begins again whenever the daemon reports progress.
+/// A timeout that is reset whenever the daemon reports progress.
 pub(super) struct Timeout<'a> {
     dir: &'a Path,
     limit: Duration,
@@ -102,10 +102,10 @@ impl<'a> Timeout<'a> {
 
 /// Waits until the log has all changes that were made before this call, or until the timeout.
 pub(super) fn wait(dir: &File, mut timeout: Timeout<'_>) -> io::Result<()> {
-    let Some(rounds) = find_lock(dir, (0, 0))? else {
+    let Some(batches) = find_lock(dir, (0, 0))? else {
         return Ok(());
     };
-    while find_lock(dir, rounds)?.is_some() && !timeout.has_expired(clock::monotonic()) {
+    while find_lock(dir, batches)?.is_some() && !timeout.has_expired(clock::monotonic()) {
         // The kernel cannot wait for a lock without taking it.
         clock::pause(POLL);
     }
@@ -138,10 +138,10 @@ mod tests {
         publish(&queue);
         take(&queue);
         publish(&queue);
-        let rounds = find_lock(&reader, (0, 0)).unwrap().unwrap();
+        let batches = find_lock(&reader, (0, 0)).unwrap().unwrap();
         queue.recorded();
         take(&queue);
-        assert!(find_lock(&reader, rounds).unwrap().is_some());
+        assert!(find_lock(&reader, batches).unwrap().is_some());
         queue.recorded();
         assert_eq!(find_lock(&reader, (0, 0)).unwrap(), None);
     }

@@ -1,10 +1,10 @@
-//! Compares the log of this node with that of another, with one part of it in memory at a time.
+//! A scanner of the log for the exchange, which keeps only one part of it in memory at a time.
 //!
 //! The parts divide the keys by their versions, so the sum of a window is that of its parts.
 //!
 //! Each function returns `None` if the log cannot be read.
 //!
-//! A part has many windows. Reading one also costs all that the index lacks, so those who go through the windows, newest
+//! A part has many windows. Reading one also costs all that the index lacks, so callers that go through the windows, newest
 //! first, ask for a whole part: down to version 0.
 
 use std::{collections::BTreeSet, time::Instant};
@@ -26,7 +26,8 @@ pub(super) type Sums = Vec<(u64, u64)>;
 /// The catalog that was used last, and the time of that.
 pub(super) type Cached = Option<(Catalog, Instant)>;
 
-pub(super) struct Beginning {
+/// The initial state of a fetch.
+pub(super) struct FetchStart {
     pub(super) horizon: Horizon,
     pub(super) sums: Sums,
     /// What must not be fetched back, and the versions that have more of it. Most fetches bring no edge, and so need
@@ -35,7 +36,7 @@ pub(super) struct Beginning {
     pub(super) unread: Option<Window>,
 }
 
-pub(super) struct Survey<'a> {
+pub(super) struct Scanner<'a> {
     pub(super) store: &'a mut dyn EdgeStore,
     pub(super) cached: &'a mut Cached,
     /// The ID of this node.
@@ -43,7 +44,7 @@ pub(super) struct Survey<'a> {
     pub(super) now: Instant,
 }
 
-impl Survey<'_> {
+impl Scanner<'_> {
     /// A catalog that covers at least the last of these versions.
     fn catalog(&mut self, versions: Window) -> Option<&Catalog> {
         let cached = self.cached.take().filter(|(it, _)| it.covers(versions.1));
@@ -65,8 +66,8 @@ impl Survey<'_> {
         }
     }
 
-    /// What a fetch from version `since` on begins with.
-    pub(super) fn begin(mut self, since: u64, oldest: u32) -> Option<Beginning> {
+    /// The initial state of a fetch that starts at version `since`.
+    pub(super) fn begin(mut self, since: u64, oldest: u32) -> Option<FetchStart> {
         *self.cached = None;
         let newest = self.catalog((since, u64::MAX))?;
         let start = newest.extent.start;
@@ -86,7 +87,7 @@ impl Survey<'_> {
             (sums[0].0, sum)
         };
         let joined = sums.chunks(sums.len().div_ceil(WINDOWS_MAX).max(1));
-        Some(Beginning {
+        Some(FetchStart {
             horizon,
             sums: joined.map(join).collect(),
             forgotten,
@@ -130,7 +131,7 @@ impl Survey<'_> {
         let versions = (0, last);
         let catalog = self.catalog(versions)?;
         // The copies of a path that only the other node has forgotten can be anywhere in the log.
-        if catalog.last.is_some() && catalog.unheard(want).next().is_some() {
+        if catalog.last.is_some() && catalog.newly_forgotten(want).next().is_some() {
             *self.cached = Some((self.store.catalog(self.node, None)?, self.now));
         }
         Some(self.catalog(versions)?.give(want))

@@ -1,4 +1,4 @@
-//! Finds the version that the tree had at a time. Free of I/O.
+//! The mapping from times to versions of the tree. Free of I/O.
 //!
 //! Versions give the order of changes; times only label them. Several clocks read the time of a change: that
 //! of its writer, and that of each node that recorded it. If they differ, the majority decides. Without a
@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     chain::{Chain, Hole},
-    edge::{Edge, Log, Reach, clocks_agree},
+    edge::{Edge, EdgeKind, Log, clocks_agree},
     record::{Entry, Kind},
 };
 
-/// Why a time names no version.
+/// Why a time cannot be resolved to a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unplaced {
+pub enum UnresolvedTime {
     /// The time is before the start of the history. Has the time of that start, unless the history is empty.
     TooEarly(Option<u32>),
     /// The changes between these two versions are unknown.
@@ -31,14 +31,14 @@ pub enum Unplaced {
     Replaced,
 }
 
-/// When a version was made, at the earliest and at the latest.
+/// The earliest and the latest time at which a version can have been created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Span {
+struct TimeRange {
     earliest: u32,
     latest: u32,
 }
 
-impl Span {
+impl TimeRange {
     fn around(times: impl Iterator<Item = u32> + Clone) -> Option<Self> {
         let (earliest, latest) = times.clone().min().zip(times.max())?;
         Some(Self { earliest, latest })
@@ -73,7 +73,7 @@ impl Span {
     }
 }
 
-/// What the clocks read when one version was made.
+/// The readings of all clocks for one version.
 #[derive(Debug, Default)]
 struct Readings {
     /// The times that the edges give to the version; usually the writer's.
@@ -90,7 +90,7 @@ impl Readings {
         if let Some(writer) = edge.writer() {
             self.by_node.insert(writer, edge.time);
         }
-        let is_recorded_here = edge.reach == Reach::Changes && !edge.is_copy;
+        let is_recorded_here = edge.kind == EdgeKind::Changes && !edge.is_copy;
         match edge.witness().or(own.filter(|_| is_recorded_here)) {
             Some(node) => drop(self.by_node.entry(node).or_insert(edge.seen)),
             None => self.unnamed.push(edge.seen),
@@ -111,7 +111,7 @@ impl Readings {
 
     /// The time of the version, and whether it is confirmed: a majority of the clocks agree on it, and
     /// they are at least two.
-    fn verdict(&self) -> Option<(Span, bool)> {
+    fn verdict(&self) -> Option<(TimeRange, bool)> {
         let votes = self.votes();
         let near = |centre: u32| {
             let votes = votes.iter().copied();
@@ -120,11 +120,14 @@ impl Readings {
         let largest = near(*votes.iter().max_by_key(|vote| near(**vote).count())?);
         let (count, labels) = (largest.clone().count(), self.labels.iter().copied());
         if 2 * count <= votes.len() {
-            return Some((Span::around(labels.chain(votes.iter().copied()))?, false));
+            return Some((
+                TimeRange::around(labels.chain(votes.iter().copied()))?,
+                false,
+            ));
         }
         // Lists show the writer's time, so prefer it if it agrees with the majority.
         let right = labels.filter(|label| largest.clone().any(|vote| clocks_agree(vote, *label)));
-        let span = Span::around(right).or_else(|| Span::around(largest.clone()))?;
+        let span = TimeRange::around(right).or_else(|| TimeRange::around(largest.clone()))?;
         Some((span, count > 1))
     }
 }
@@ -134,7 +137,7 @@ impl Readings {
 struct Outvoted(BTreeMap<(u32, u64), bool>);
 
 impl Outvoted {
-    fn add(&mut self, version: u64, readings: &Readings, span: Span) {
+    fn add(&mut self, version: u64, readings: &Readings, span: TimeRange) {
         for (node, time) in &readings.by_node {
             let nearest = (*time).clamp(span.earliest, span.latest);
             self.0
@@ -154,36 +157,37 @@ impl Outvoted {
     }
 }
 
+/// The times of the versions in a chain.
 #[derive(Debug, Default)]
-pub(super) struct Moments {
+pub(super) struct TimeIndex {
     /// The versions whose time is known.
-    times: BTreeMap<u64, Span>,
+    times: BTreeMap<u64, TimeRange>,
     /// The versions at which the history begins, or resumes after a hole.
     starts: BTreeSet<u64>,
     /// The periods in which this node had a tree that is not part of the chain.
-    detours: Vec<(u32, u32)>,
+    forks: Vec<(u32, u32)>,
 }
 
-impl Moments {
+impl TimeIndex {
     /// `own`: the ID of the node whose log this is.
     pub(super) fn new(log: &Log, chain: &Chain<'_>, in_cluster: bool, own: Option<u32>) -> Self {
-        let (mut moments, mut readings) = (Self::default(), BTreeMap::<u64, Readings>::new());
-        let has_old = chain.edges().any(|edge| edge.reach == Reach::Old);
+        let (mut time_index, mut readings) = (Self::default(), BTreeMap::<u64, Readings>::new());
+        let has_old = chain.edges().any(|edge| edge.kind == EdgeKind::Old);
         // No edge ends in these states, so only a start tells since when the tree had them.
         let mut begins = BTreeMap::from_iter(chain.resumptions.iter().map(|it| (it.1, it.0)));
         begins.extend((!has_old).then_some((chain.floor.1, chain.floor.0)));
         let (mut begun, mut starts) = (BTreeMap::new(), BTreeMap::new());
         for edge in chain.edges() {
             let is_reading = edge.clocks_differ() || edge.witness().is_some();
-            match edge.reach {
-                Reach::Start => {
+            match edge.kind {
+                EdgeKind::Start => {
                     let latest = starts.entry(edge.after).or_insert(edge.time);
                     *latest = edge.time.max(*latest);
                     let first = begun.entry(edge.after).or_insert(edge.time);
                     *first = edge.time.min(*first);
                 }
-                Reach::Note | Reach::Old if edge.since == edge.version && !is_reading => {}
-                Reach::Forget | Reach::Aside => {}
+                EdgeKind::Note | EdgeKind::Old if edge.since == edge.version && !is_reading => {}
+                EdgeKind::Forget | EdgeKind::Orphans => {}
                 // It has the time at which its node returned, and others know better.
                 _ if chain.overlapped_from(edge).is_some() => {}
                 _ => {
@@ -194,18 +198,18 @@ impl Moments {
                 }
             }
         }
-        for (mark, version) in begins {
-            if let Some(time) = begun.get(&mark) {
+        for (checksum, version) in begins {
+            if let Some(time) = begun.get(&checksum) {
                 readings.entry(version).or_default().labels.push(*time);
-                moments.starts.insert(version);
+                time_index.starts.insert(version);
             }
         }
         let ends = chain.holes.iter().map(|hole| hole.until);
-        moments.starts.extend(ends);
+        time_index.starts.extend(ends);
         let (mut confirmed, mut outvoted) = (BTreeMap::new(), Outvoted::default());
         for (&version, readings) in &readings {
             if let Some((span, is_confirmed)) = readings.verdict() {
-                moments.times.insert(version, span);
+                time_index.times.insert(version, span);
                 if is_confirmed {
                     confirmed.insert(version, span);
                     outvoted.add(version, readings, span);
@@ -215,11 +219,11 @@ impl Moments {
         let gaps = chain.entries().filter(|entry| entry.kind == Kind::Gap);
         for Entry { record, .. } in gaps.filter(|gap| !gap.is_erased()) {
             let (earliest, latest) = (record.time, record.time);
-            let time = moments.times.entry(record.version);
-            time.or_insert(Span { earliest, latest });
+            let time = time_index.times.entry(record.version);
+            time.or_insert(TimeRange { earliest, latest });
         }
-        for (version, span) in &mut moments.times {
-            if !confirmed.contains_key(version) && !moments.starts.contains(version) {
+        for (version, span) in &mut time_index.times {
+            if !confirmed.contains_key(version) && !time_index.starts.contains(version) {
                 let readings = readings.get(version);
                 let is_wrong = readings.is_some_and(|it| outvoted.covers(*version, it));
                 *span = span.within(*version, &confirmed, is_wrong);
@@ -228,12 +232,12 @@ impl Moments {
         for (at, edge) in log.edges.iter().enumerate() {
             let last = edge.entries.last();
             let is_offline = in_cluster && last.is_none_or(|entry| entry.record.node == 0);
-            if edge.reach == Reach::Changes && !chain.edges.contains(&at) && !is_offline {
+            if edge.kind == EdgeKind::Changes && !chain.edges.contains(&at) && !is_offline {
                 let end = starts.get(&edge.before);
-                moments.detours.extend(end.map(|end| (edge.time, *end)));
+                time_index.forks.extend(end.map(|end| (edge.time, *end)));
             }
         }
-        moments
+        time_index
     }
 
     pub(super) fn last(&self) -> Option<u64> {
@@ -248,29 +252,29 @@ impl Moments {
         Self {
             times: times.map(|(version, span)| (*version, *span)).collect(),
             starts: self.starts.clone(),
-            detours: self.detours.clone(),
+            forks: self.forks.clone(),
         }
     }
 
     /// The version at the end of a second.
-    pub(super) fn at(&self, time: u32, holes: &[Hole]) -> Result<u64, Unplaced> {
+    pub(super) fn at(&self, time: u32, holes: &[Hole]) -> Result<u64, UnresolvedTime> {
         let next = self.times.iter().find(|(_, span)| span.latest > time);
         let next = next.map_or(u64::MAX, |(version, _)| *version);
         let mut later = self.times.range(next..);
         if let Some((last, _)) = later.rfind(|(_, span)| span.earliest <= time) {
-            return Err(Unplaced::Disputed(next, *last));
+            return Err(UnresolvedTime::Disputed(next, *last));
         }
         let Some((version, _)) = self.times.range(..next).next_back() else {
             let first = self.times.values().next();
-            return Err(Unplaced::TooEarly(first.map(|span| span.latest)));
+            return Err(UnresolvedTime::TooEarly(first.map(|span| span.latest)));
         };
         let is_around = |hole: &&Hole| hole.since < next && *version < hole.until;
         if let Some(hole) = holes.iter().find(is_around) {
-            return Err(Unplaced::InHole(hole.since, hole.until));
+            return Err(UnresolvedTime::InHole(hole.since, hole.until));
         }
-        let mut detours = self.detours.iter();
-        match detours.any(|(start, end)| (*start..*end).contains(&time)) {
-            true => Err(Unplaced::Replaced),
+        let mut forks = self.forks.iter();
+        match forks.any(|(start, end)| (*start..*end).contains(&time)) {
+            true => Err(UnresolvedTime::Replaced),
             false => Ok(*version),
         }
     }

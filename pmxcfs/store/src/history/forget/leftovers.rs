@@ -1,6 +1,6 @@
 //! What an eraser removes, and what it cannot: the files of the tree and of backups. Free of I/O.
 //!
-//! Nothing is compared by likeness, since only the administrator knows which part of a file is the secret.
+//! There is no fuzzy matching, since only the administrator knows which part of a file is the secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ pub(in crate::history) fn versions_by_file(entries: &[&Entry]) -> BTreeMap<Strin
 
 impl Eraser {
     /// The files of the tree that have the text, or are working copies or conflicts of the path.
-    pub(in crate::history) fn remains(&self, present: &[Entry]) -> BTreeMap<String, Finding> {
+    pub(in crate::history) fn leftovers(&self, present: &[Entry]) -> BTreeMap<String, Finding> {
         let finding = |entry: &Entry| {
             let (path, data) = (&entry.record.path, entry.record.event.content()?);
             let is_copy = self.is_own(path) && !self.covers(path) && !data.is_empty();

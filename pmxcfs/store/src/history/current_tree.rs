@@ -1,4 +1,4 @@
-//! Finds the files of the present tree that a part of the log is about, by their names and versions alone.
+//! The files of the current tree that an excerpt concerns, found from names and versions without reading content.
 
 use std::{collections::BTreeSet, fmt::Debug};
 
@@ -9,19 +9,19 @@ use super::edge::{Log, has_history, path_in};
 use crate::database::Outline;
 
 /// A tree, with or without the content of its files.
-pub trait Present: Debug {
+pub trait CurrentTree: Debug {
     /// The paths in the history of the entries that have this version or a later one.
     fn changed_since(&self, version: u64) -> Vec<Bytes>;
 }
 
-impl Present for Tree {
+impl CurrentTree for Tree {
     fn changed_since(&self, version: u64) -> Vec<Bytes> {
         let newer = self.entries().values().filter(|it| it.version >= version);
         newer.filter_map(|it| path_in(self, it)).collect()
     }
 }
 
-impl Present for Outline {
+impl CurrentTree for Outline {
     fn changed_since(&self, version: u64) -> Vec<Bytes> {
         let files = self
             .files()
@@ -33,11 +33,11 @@ impl Present for Outline {
 }
 
 impl Log {
-    /// The paths that the changes from version `since` on are about. `None` if only the whole tree can tell.
+    /// The paths that have changed since a version. `None` if the whole tree is needed to find them.
     pub fn paths_since(&self, since: u64, outline: &Outline) -> Option<BTreeSet<Bytes>> {
         // Later edges are of changes that the outline does not have.
         let edges = &self.edges[..=self.step_to(outline.directories().root().version)?];
-        // Only the files can tell whether a hole hides changes.
+        // Only the files' versions show whether a hole hides changes.
         let bridges = self.edges.iter().filter(|it| it.is_bridge());
         let bridges = bridges.filter(|it| it.version >= since);
         let oldest = bridges.map(|it| it.since).fold(since, u64::min);

@@ -1,4 +1,4 @@
-//! Decides which versions of a file are kept. Free of I/O.
+//! The rate limit that selects which versions of a file are recorded. Free of I/O.
 //!
 //! Every version is, except that a file which changes all the time has one every ten minutes after
 //! its first twenty, and the last one. That needs no timer: a version that was left out is still in
@@ -7,9 +7,9 @@
 //! A version is also recorded if it ends such a series: if another program replaces it, or if it has
 //! lasted much longer than those before. So the state before a mistake is kept.
 //!
-//! The same way, what the log lacks for any other reason is recorded before it is replaced: versions
+//! Likewise, what the log lacks for any other reason is recorded before it is replaced: versions
 //! from before the daemon started, those that came with the whole tree of another node, and those of an
-//! earlier period, which leave the log long before the change that replaces them.
+//! earlier period, which are pruned long before the change that replaces them.
 //!
 //! A period lasts a sixteenth of the age limit, or until the log has grown by a sixteenth of the size limit.
 
@@ -23,77 +23,77 @@ use pmxcfs_core::{
 };
 
 use super::{
-    changes::{FileChange, Made},
+    changes::{FileChange, SeenChange},
     edge::Edge,
     record::{Entry, Event, Fingerprint, Kind, Record, fingerprint},
 };
 
-/// How many versions of a file may follow each other closely.
-const CREDIT_MAX: u32 = 20;
-/// After this time, in seconds, there may be one more.
-const CREDIT_TIME: u64 = 600;
+/// The burst size: how many versions of a file may be recorded in quick succession.
+const BURST: u32 = 20;
+/// The refill interval, in seconds per version.
+const REFILL_TIME: u64 = 600;
 
 /// A series has ended after a pause of this many seconds more than twice the one before.
 const PAUSE_MIN: u64 = 2;
 
-/// A new file that is written or renamed within this many seconds was not meant to stay as it was.
+/// A new file that is written or renamed within this many seconds counts as an intermediate step.
 pub(super) const FILL_TIME: u32 = 2;
 
 /// What is known about a file is dropped after so many periods without a record of it.
 const PERIODS_MAX: u64 = 16;
 
-/// How many more versions may be recorded.
+/// A token bucket, with one token for each version that may be recorded.
 #[derive(Debug)]
-struct Credit {
+struct TokenBucket {
     left: u32,
-    /// Start of the period that earns further credit.
+    /// The time of the last refill.
     since: u64,
 }
 
-impl Credit {
+impl TokenBucket {
     fn new(since: u64) -> Self {
-        let left = CREDIT_MAX;
+        let left = BURST;
         Self { left, since }
     }
 
-    /// Whether one more version may be recorded now.
-    fn spend(&mut self, now: u64) -> bool {
-        let more = now.saturating_sub(self.since) / CREDIT_TIME;
-        self.since += more * CREDIT_TIME;
-        let more = u32::try_from(more).unwrap_or(CREDIT_MAX);
-        self.left = self.left.saturating_add(more).min(CREDIT_MAX);
+    /// Takes a token, if there is one.
+    fn try_take(&mut self, now: u64) -> bool {
+        let more = now.saturating_sub(self.since) / REFILL_TIME;
+        self.since += more * REFILL_TIME;
+        let more = u32::try_from(more).unwrap_or(BURST);
+        self.left = self.left.saturating_add(more).min(BURST);
         let may = self.left > 0;
         self.left = self.left.saturating_sub(1);
         may
     }
 }
 
-/// What the log has of a file.
+/// The selector's state for one file.
 #[derive(Debug)]
-struct Known {
+struct FileState {
     /// The newest content; `None` if the log has the file as removed.
     content: Option<Fingerprint>,
     /// The period of that record.
     period: u64,
     /// Whether newer versions were left out because there were too many.
     is_thinned: bool,
-    credit: Credit,
+    tokens: TokenBucket,
     /// For versions that end a series.
-    reserve: Credit,
+    reserve: TokenBucket,
     /// When the file was last changed, how long after the change before, and by which node and author.
     changed: u64,
     pause: u64,
     by: (u32, Option<Author>),
 }
 
-impl Known {
+impl FileState {
     fn new(now: u64) -> Self {
         Self {
             content: None,
             period: 0,
             is_thinned: false,
-            credit: Credit::new(now),
-            reserve: Credit::new(now),
+            tokens: TokenBucket::new(now),
+            reserve: TokenBucket::new(now),
             changed: now,
             pause: 0,
             by: (0, None),
@@ -101,33 +101,33 @@ impl Known {
     }
 
     /// Notes a change. Returns whether it ends a series whose last version was left out.
-    fn ends_series(&mut self, made: &Made, now: u64) -> bool {
+    fn ends_series(&mut self, made: &SeenChange, now: u64) -> bool {
         let (pause, by) = (
             now.saturating_sub(self.changed),
             (made.change.root.writer, made.author),
         );
         let is_other = pause >= 2 * self.pause + PAUSE_MIN || by != self.by;
         (self.changed, self.pause, self.by) = (now, pause, by);
-        self.is_thinned && is_other && self.reserve.spend(now)
+        self.is_thinned && is_other && self.reserve.try_take(now)
     }
 }
 
-/// Gives changes their records, and remembers what the log has of each file.
+/// The filter that turns changes into records. It remembers which version of each file the log has.
 #[derive(Debug, Default)]
-pub(super) struct Keeper {
-    known: BTreeMap<Bytes, Known>,
+pub(super) struct Selector {
+    known: BTreeMap<Bytes, FileState>,
     /// New files, which may have a temporary name, with the index of their edge.
     new: BTreeMap<Bytes, (usize, Entry)>,
-    /// The path that each node has changed last in this round.
+    /// The path that each node has changed last in this batch.
     last: BTreeMap<u32, Bytes>,
-    /// One for each change of this round.
+    /// One for each change of this batch.
     edges: Vec<Edge>,
     /// The number of the present period.
     period: u64,
 }
 
-impl Keeper {
-    /// Ends a round; new files keep the names that they have now.
+impl Selector {
+    /// Ends a batch; new files keep the names that they have now.
     pub(super) fn take_edges(&mut self, now: u64) -> Vec<Edge> {
         for (at, entry) in std::mem::take(&mut self.new).into_values() {
             self.offer(at, entry, now);
@@ -136,17 +136,17 @@ impl Keeper {
         std::mem::take(&mut self.edges)
     }
 
-    /// The log may lack the present version of this file.
+    /// Drops the state of a file whose current version the log may lack.
     pub(super) fn forget(&mut self, path: &[u8]) {
         self.known.remove(path);
     }
 
-    /// The log may lack the present version of any file.
+    /// Drops the state of all files, since the log may lack their current versions.
     pub(super) fn forget_contents(&mut self) {
         self.known.clear();
     }
 
-    /// From now on, a change does not rely on the records so far for the version that it replaces.
+    /// Starts a period. The next change of each file records the replaced version again, since older records may be pruned.
     pub(super) fn begin_period(&mut self) {
         self.period += 1;
         self.known
@@ -154,7 +154,13 @@ impl Keeper {
     }
 
     /// Takes the edge of one change, and what that did to files; `now` in seconds.
-    pub(super) fn change(&mut self, edge: Edge, changes: &[FileChange], made: &Made, now: u64) {
+    pub(super) fn change(
+        &mut self,
+        edge: Edge,
+        changes: &[FileChange],
+        made: &SeenChange,
+        now: u64,
+    ) {
         self.edges.push(edge);
         for change in changes {
             if self.has_lasted(change, made)
@@ -175,9 +181,9 @@ impl Keeper {
         }
     }
 
-    /// Whether a new file was more than a step towards this change: time has passed, or it is moved by
+    /// Whether a new file was more than an intermediate step: time has passed, or it is moved by
     /// a node that has done something else since.
-    fn has_lasted(&self, change: &FileChange, made: &Made) -> bool {
+    fn has_lasted(&self, change: &FileChange, made: &SeenChange) -> bool {
         let (Some((_, new)), root) = (self.new.get(&change.path), made.change.root) else {
             return false;
         };
@@ -189,14 +195,14 @@ impl Keeper {
         }
     }
 
-    fn file(&mut self, change: &FileChange, made: &Made, now: u64) {
+    fn file(&mut self, change: &FileChange, made: &SeenChange, now: u64) {
         let (path, at) = (&change.path, self.edges.len() - 1);
         let (before, after) = (change.before.as_deref(), change.after.as_deref());
         let since = self.edges[at].since;
         if let (Some(before), Some(after)) = (before, after)
             && before.content == after.content
         {
-            // Its stamp shows no more how old the content is.
+            // After this, its time no longer shows the age of the content.
             if !self.new.contains_key(path) && self.lacks(path, before) == Some(true) {
                 self.add(at, saved(path, before, since), now);
             }
@@ -259,7 +265,7 @@ impl Keeper {
             && known.is_none_or(|known| known.content.is_none())
     }
 
-    fn directory(&mut self, change: &FileChange, made: &Made) {
+    fn directory(&mut self, change: &FileChange, made: &SeenChange) {
         let (data, from) = (Bytes::new(), None);
         let (event, kind) = match (&change.before, &change.after) {
             (None, _) => (Event::Written { data, from }, Kind::Creation),
@@ -273,7 +279,7 @@ impl Keeper {
 
     /// Records a version unless its file changes too often.
     fn offer(&mut self, at: usize, entry: Entry, now: u64) {
-        match self.known(&entry.record.path, now).credit.spend(now) {
+        match self.known(&entry.record.path, now).tokens.try_take(now) {
             true => self.add(at, entry, now),
             false => self.omit(at, entry, now),
         }
@@ -287,9 +293,9 @@ impl Keeper {
         }
     }
 
-    fn known(&mut self, path: &Bytes, now: u64) -> &mut Known {
+    fn known(&mut self, path: &Bytes, now: u64) -> &mut FileState {
         let known = self.known.entry(path.clone());
-        known.or_insert_with(|| Known::new(now))
+        known.or_insert_with(|| FileState::new(now))
     }
 
     /// Whether this period lacks the present content of a file; `None` if that was left out.
@@ -302,9 +308,9 @@ impl Keeper {
     }
 
     /// Whether the log lacks the version that is being replaced, and should have it.
-    fn must_save(&self, change: &FileChange, before: &TreeEntry, made: &Made) -> bool {
+    fn must_save(&self, change: &FileChange, before: &TreeEntry, made: &SeenChange) -> bool {
         let age = made.change.root.mtime.saturating_sub(before.mtime);
-        let (lasted, is_removed) = (u64::from(age) >= CREDIT_TIME, change.after.is_none());
+        let (lasted, is_removed) = (u64::from(age) >= REFILL_TIME, change.after.is_none());
         match self.lacks(&change.path, before) {
             _ if is_blank(before) && !is_removed => lasted,
             // Other nodes fetch no other version of it.
@@ -341,7 +347,7 @@ pub(super) fn saved(path: &Bytes, entry: &TreeEntry, until: u64) -> Entry {
     }
 }
 
-fn entry_of(path: &Bytes, made: &Made, event: Event, kind: Kind) -> Entry {
+fn entry_of(path: &Bytes, made: &SeenChange, event: Event, kind: Kind) -> Entry {
     let root = made.change.root;
     let record = Record {
         path: path.clone(),
@@ -361,7 +367,7 @@ mod tests {
     use super::*;
     use crate::{
         history::{
-            changes::{Between, Published},
+            changes::{Published, Transition},
             edge::Log,
             recorder::Recorder,
         },
@@ -369,11 +375,11 @@ mod tests {
     };
     use pmxcfs_core::memdb::{Op, Tree};
 
-    /// A tree whose changes go to a keeper.
+    /// A tree whose changes go to a selector.
     #[derive(Default)]
     struct Node {
         tree: Tree,
-        made: Vec<Made>,
+        made: Vec<SeenChange>,
         recorder: Option<Recorder>,
         now: u32,
     }
@@ -384,7 +390,7 @@ mod tests {
             self.recorder.get_or_insert_with(new)
         }
 
-        fn published(&mut self, between: Between) {
+        fn published(&mut self, between: Transition) {
             let (new, now) = (Arc::new(self.tree.clone()), self.now);
             let old = Arc::clone(&self.recorder().tree);
             let step = Published { old, new, between };
@@ -392,7 +398,7 @@ mod tests {
         }
 
         fn apply(&mut self, op: &Op) {
-            self.made.push(Made {
+            self.made.push(SeenChange {
                 change: self.tree.apply(op, stamp(3, self.now)).change.unwrap(),
                 author: Some(Author::new(0, b"test")),
                 seen: self.now,
@@ -409,7 +415,7 @@ mod tests {
         /// What is recorded now, one word for each record.
         fn records(&mut self) -> String {
             let made = std::mem::take(&mut self.made);
-            self.published(Between::Changes(made));
+            self.published(Transition::Changes(made));
             let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
             let word = |Entry { record, kind, .. }| {
                 let path = text(&record.path);
@@ -424,8 +430,8 @@ mod tests {
                     Event::Removed { to: Some(to) } => format!("{path}>{}", text(&to)),
                 }
             };
-            let round = self.recorder().take_round();
-            let edges = round.edges.into_iter().chain(round.open);
+            let batch = self.recorder().take_batch();
+            let edges = batch.edges.into_iter().chain(batch.open);
             let records = edges.flat_map(|edge| edge.entries);
             records.map(word).collect::<Vec<_>>().join(" ")
         }
@@ -471,8 +477,8 @@ mod tests {
             }
             node.apply(&rename("g", "h"));
             let made = std::mem::take(&mut node.made);
-            node.published(Between::Changes(made));
-            format!("{:#?}", node.recorder().take_round())
+            node.published(Transition::Changes(made));
+            format!("{:#?}", node.recorder().take_batch())
         };
         assert_eq!(edges(true), edges(false));
     }
@@ -504,9 +510,9 @@ mod tests {
         let mut node = Node::default();
         let mut kept = Vec::new();
         // An hour of changes every ten seconds.
-        for round in 0..360 {
+        for batch in 0..360 {
             node.now += 10;
-            node.write("status", &round.to_string());
+            node.write("status", &batch.to_string());
             kept.push(node.records());
         }
         let count = |kept: &[String]| kept.iter().filter(|word| word.contains('=')).count();
@@ -515,8 +521,8 @@ mod tests {
         node.now += 600;
         node.write("status", "later");
         assert_eq!(node.records(), "status... status=359 status=later");
-        for round in 0..30 {
-            node.write("status", &round.to_string());
+        for batch in 0..30 {
+            node.write("status", &batch.to_string());
         }
         node.records();
         node.apply(&delete("status"));
@@ -526,8 +532,8 @@ mod tests {
     #[test]
     fn end_of_a_series_is_kept_and_its_gap_is_marked() {
         let mut node = Node::default();
-        for round in 1..=30 {
-            node.write("f", &round.to_string());
+        for batch in 1..=30 {
+            node.write("f", &batch.to_string());
         }
         assert!(node.records().ends_with(" f=19 f=20 f..."));
         node.now += 15;
@@ -540,7 +546,7 @@ mod tests {
         let mut node = Node::default();
         node.write("f", "1");
         node.records();
-        node.recorder().keeper.begin_period();
+        node.recorder().selector.begin_period();
         node.write("f", "2");
         node.write("f", "3");
         assert_eq!(node.records(), "f=1 f=2 f=3");
@@ -552,11 +558,11 @@ mod tests {
         node.write("old", "1");
         node.write("gone", "2");
         node.records();
-        node.recorder().keeper = Keeper::default();
+        node.recorder().selector = Selector::default();
         node.write("old", "3");
         node.apply(&delete("gone"));
         assert_eq!(node.records(), "old=1 old=3 gone=2 -gone");
-        (0..PERIODS_MAX).for_each(|_| node.recorder().keeper.begin_period());
+        (0..PERIODS_MAX).for_each(|_| node.recorder().selector.begin_period());
         node.write("old", "4");
         assert_eq!(node.records(), "old=3 old=4");
     }
@@ -571,7 +577,7 @@ mod tests {
         node.write("lost", "3");
         node.records();
         node.tree = other.tree;
-        node.published(Between::Transfer);
+        node.published(Transition::Transfer);
         assert_eq!(node.records(), "same=mine lost=3");
         node.write("new", "4");
         assert_eq!(node.records(), "new=2 new=4");
