@@ -7,6 +7,7 @@
 //! | [`runtime`], [`report`], [`watch`], [`stop_waiting`] | the daemon's run-time directory, its report, and the protocols of its sockets |
 //! | [`access`] | who may read which file |
 //! | [`restore_rules`] | what happens to old content that is written into a tree |
+//! | [`revisions`] | where the files of a deploy are stored |
 //! | [`ssh_keys`], [`root_keys`] | `authorized_keys`, and what a change of it does |
 //! | [`conf_check`], [`corosync`] | checks of `corosync.conf` that ask this host and its Corosync |
 //! | [`address`], [`settings`] | the name, address and options of this host |
@@ -28,6 +29,7 @@ pub mod messages;
 pub mod mount;
 pub mod report;
 pub mod restore_rules;
+pub mod revisions;
 pub mod root_keys;
 pub mod runtime;
 pub mod settings;

@@ -247,8 +247,8 @@ fn backup_brings_a_deploy_back_with_its_revision() {
 
     // No command brings a pointer back without its revision, and none forgets only the pointer.
     nodes.sh(1, "pmxcfs deploy --force app /root/app");
-    let revisions = "/etc/pve/priv/pmxcfs-revisions/app";
-    nodes.sh(1, &format!("cd {revisions}; ls | grep -vFf <(grep -oE '[0-9a-f]{{64}}' /etc/pve/app) | grep 01$ | xargs rm"));
+    let revisions = "/etc/pve/priv/pmxcfs-revisions/app+chunks";
+    nodes.sh(1, &format!("cd {revisions}; ls | grep -vFf <(grep -oE '[0-9a-f]{{64}}' /etc/pve/app) | grep index$ | xargs rm"));
     let said = nodes.sh(1, &format!("! pmxcfs history restore app {version}"));
     assert_contains(&said, "are no longer stored");
     nodes.sh(1, &format!("grep -rq hunter2 {revisions}"));

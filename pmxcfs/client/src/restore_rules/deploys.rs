@@ -9,19 +9,15 @@ use std::{
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use corosync_os::text::{ShellCommand, one_line};
-use pmxcfs_core::{
-    layout::REVISIONS,
-    memdb::{MAX_FILE_SIZE, printable},
-    merge::record::Version,
-};
+use pmxcfs_core::{memdb::printable, merge::record::Version};
 use serde::Deserialize;
 use tar::{Archive, Header};
 
 use super::{Amendment, Restore};
-use crate::access::readers::{Permissions, Shift, shift};
-
-/// No revision has more pieces, so a file that claims more is no pointer.
-const PIECES_MAX: u64 = 100;
+use crate::{
+    access::readers::{Permissions, Shift, shift},
+    revisions::{Paths, is_hash},
+};
 
 /// What the pointers of all formats have.
 #[derive(Deserialize)]
@@ -29,31 +25,32 @@ struct Pointer {
     #[serde(rename = "format")]
     _format: u32,
     revision: String,
-    size: u64,
+    size: usize,
 }
 
-/// The paths of the pieces that a file names, if it is the pointer of a deploy.
-#[must_use]
-pub fn pieces_named_by(path: &[u8], content: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn parse<'a>(path: &'a [u8], content: &[u8]) -> Option<(Paths<'a>, Pointer)> {
     let name = str::from_utf8(path)
         .ok()
         .filter(|path| !path.contains('/'))?;
-    let Pointer { revision, size, .. } = serde_json::from_slice(content).ok()?;
-    let count = size.div_ceil(MAX_FILE_SIZE.into());
-    let is_hash = revision.len() == 64 && revision.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let piece = |number| format!("{REVISIONS}/{name}/{revision}.{number:02}").into_bytes();
-    (is_hash && count <= PIECES_MAX).then(|| (0..count).map(piece).collect())
+    let pointer: Pointer = serde_json::from_slice(content).ok()?;
+    is_hash(&pointer.revision).then_some((Paths(name), pointer))
+}
+
+/// Whether a file is the pointer of a deploy.
+#[must_use]
+pub fn is_pointer(path: &[u8], content: &[u8]) -> bool {
+    parse(path, content).is_some()
 }
 
 pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Result<Vec<Amendment>> {
     let mut amendments = Vec::new();
     for (path, wanted) in changes {
-        let Some(pieces) = pieces_named_by(path, wanted.data()) else {
+        let Some(pointer) = parse(path, wanted.data()) else {
             continue;
         };
         let name = printable(path);
         let list = ShellCommand::new("pmxcfs deploys").arg(&name);
-        let (why, advice) = match gather(restore, changes, pieces)? {
+        let (why, advice) = match gather(restore, changes, pointer)? {
             None => (
                 "the files of that deploy are no longer stored".to_owned(),
                 format!("{list} lists those that are"),
@@ -89,42 +86,50 @@ pub(super) fn check(restore: &Restore<'_>, changes: &[(Bytes, Version)]) -> Resu
     Ok(amendments)
 }
 
-/// The archive that these pieces make, and what brings along those that the tree would lack. Returns nothing if the
-/// source lacks one of them too.
+/// The archive that a pointer names, and what brings along those of its files that the tree would lack. Returns nothing
+/// if the source lacks one of them too.
 fn gather(
     restore: &Restore<'_>,
     changes: &[(Bytes, Version)],
-    pieces: Vec<Vec<u8>>,
+    (paths, Pointer { revision, size, .. }): (Paths<'_>, Pointer),
 ) -> Result<Option<(Vec<u8>, Vec<Amendment>)>> {
-    let (mut archive, mut missing) = (Vec::new(), Vec::new());
-    for piece in pieces {
-        let is_written =
-            |(path, wanted): &&(Bytes, Version)| *path == piece && !wanted.data().is_empty();
+    // An archive can have one chunk several times.
+    let mut missing = BTreeMap::new();
+    let mut find = |path: Vec<u8>| {
+        let is_written = |it: &&(Bytes, Version)| it.0 == path && !it.1.data().is_empty();
         let mut found = match changes.iter().find(is_written) {
             Some((_, written)) => written.clone(),
-            None => (restore.current)(&piece)?,
+            None => (restore.current)(&path)?,
         };
         if found.data().is_empty() {
-            found = (restore.source)(&piece)?;
-            if found.data().is_empty() {
-                return Ok(None);
+            found = (restore.source)(&path)?;
+            if !found.data().is_empty() {
+                missing.insert(path, found.clone());
             }
-            missing.push(Amendment {
-                path: piece.into(),
-                instead: Some(found.clone()),
-                why: None,
-            });
         }
-        archive.extend_from_slice(found.data());
+        anyhow::Ok(found)
+    };
+    let (index, mut archive) = (find(paths.index(&revision))?, Vec::new());
+    for part in paths.parts(&revision, size, index.data()) {
+        match find(part)?.data() {
+            [] => return Ok(None),
+            data => archive.extend_from_slice(data),
+        }
     }
-    Ok(Some((archive, missing)))
+    let missing = missing.into_iter().map(|(path, found)| Amendment {
+        path: path.into(),
+        instead: Some(found),
+        why: None,
+    });
+    Ok(Some((archive, missing.collect())))
 }
 
 /// The archive of the deploy that the tree has at this path. It is empty if there is none.
 fn present(restore: &Restore<'_>, path: &[u8]) -> Result<Vec<u8>> {
-    let pieces = pieces_named_by(path, (restore.current)(path)?.data());
-    let gathered = gather(restore, &[], pieces.unwrap_or_default())?;
-    Ok(gathered.unwrap_or_default().0)
+    let Some(pointer) = parse(path, (restore.current)(path)?.data()) else {
+        return Ok(Vec::new());
+    };
+    Ok(gather(restore, &[], pointer)?.unwrap_or_default().0)
 }
 
 /// The first path that has more readers in the `new` archive than in the `old` one.
@@ -168,7 +173,7 @@ fn permissions(header: &Header) -> Permissions<'_> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use pmxcfs_core::access_rules::MountGroups;
+    use pmxcfs_core::{access_rules::MountGroups, layout::REVISIONS};
 
     use super::*;
     use crate::restore_rules::{
@@ -212,6 +217,18 @@ mod tests {
         );
         let refusal = amended(&[], &both[..1], &[b"web"]).unwrap_err().to_string();
         assert!(refusal.contains("no longer stored"), "{refusal}");
+
+        let [one, other] = ["b", "c"].map(|digit| digit.repeat(64));
+        let list = format!("{one}\n{other}\n{other}\n");
+        let [index, one, other] = [format!("{hash}.index"), one, other]
+            .map(|name| format!("{REVISIONS}/web+chunks/{name}"));
+        let all = [(&*one, "0"), (&*index, &*list), (&*other, "1")];
+        assert_eq!(amended(&all, &[], &[b"web"]).unwrap(), []);
+        assert_eq!(
+            amended(&all[..1], &all, &[b"web"]).unwrap(),
+            [(index.clone(), true), (other.clone(), true)]
+        );
+        amended(&all[..1], &all[..2], &[b"web"]).unwrap_err();
     }
 
     #[test]

@@ -28,7 +28,7 @@ use pmxcfs_core::{
     merge::{paths::guest_path, record::Version},
 };
 
-pub use self::deploys::pieces_named_by;
+pub use self::deploys::is_pointer;
 pub use self::state::is_own_state;
 pub use self::state::{Treatment, Way, treatment};
 pub use pmxcfs_core::merge::Amendment;

@@ -17,7 +17,11 @@ use corosync_client::qb::{
     wire::{REQUEST_HEADER_LEN, RequestHeader},
 };
 use nix::sys::statfs::fstatfs;
-use pmxcfs_client::{messages::waiting, mount::Mount};
+use pmxcfs_client::{
+    messages::waiting,
+    mount::Mount,
+    report::{self, Report},
+};
 use pmxcfs_core::{memdb::printable, merge::record::Version};
 
 use self::{
@@ -41,6 +45,8 @@ pub(crate) trait Cluster: Send + Sync {
     fn check_writable(&self) -> Result<()>;
     fn same_daemon(&self) -> Result<SameDaemon>;
     fn members(&self) -> Result<Members>;
+    /// Those of the members' daemons, as far as they are known.
+    fn releases(&self) -> BTreeSet<String>;
 
     /// The paths in a directory, if it exists.
     fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>>;
@@ -119,6 +125,13 @@ impl Cluster for Mounted {
 
     fn members(&self) -> Result<Members> {
         Members::read(&self.mount()?)
+    }
+
+    fn releases(&self) -> BTreeSet<String> {
+        let nodes = Report::read(&report::usual_file())
+            .unwrap_or_default()
+            .nodes;
+        nodes.into_iter().filter_map(|node| node.version).collect()
     }
 
     fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>> {

@@ -8,7 +8,7 @@ use corosync_os::text;
 use super::{
     consent,
     deploy::{
-        proposal::check_followers,
+        proposal::{check_followers, form},
         switch::announce,
         wanted::{Origin, Wanted},
     },
@@ -28,8 +28,9 @@ use crate::{
         guards::check_contents,
         revision::{
             Revision,
+            packed::Packed,
             read::{read, read_rules},
-            store::{Packed, Store},
+            store::Store,
         },
     },
     view::Snapshot,
@@ -113,8 +114,9 @@ impl Adoption {
         let (cluster, Some(first)) = (&*host.cluster, &self.first) else {
             return Ok(false);
         };
-        check_followers(&Snapshot::read(cluster, name)?, name, &first.revision)?;
-        let packed = Packed::new(&first.revision, None)?;
+        let snapshot = Snapshot::read(cluster, name)?;
+        check_followers(&snapshot, name, &first.revision)?;
+        let packed = Packed::new(name, &first.revision, None, form(cluster, &snapshot))?;
         Store::new(cluster, name).save(&packed)?;
         announce(cluster, name, &first.pointer(host, &packed)?).map(|()| true)
     }

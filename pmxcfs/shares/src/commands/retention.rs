@@ -19,13 +19,16 @@ use crate::{
     records::last_deploy::LastDeploy,
     source::{
         Source,
-        revision::store::{Packed, Store, shares_with_revisions},
+        revision::{
+            packed::Packed,
+            store::{Store, Stored, shares_with_revisions},
+        },
     },
 };
 
 /// This leaves one share of any size room for its previous revision.
 const LIMIT: u64 = 2 * SIZE_MAX as u64;
-/// A smaller revision counts as this large, which limits their number.
+/// A revision that adds less counts as this much, which limits their number.
 const WEIGHT_MIN: u64 = 64 << 10;
 
 fn in_use(cluster: &dyn Cluster, name: &str) -> Result<BTreeSet<String>> {
@@ -37,9 +40,16 @@ fn in_use(cluster: &dyn Cluster, name: &str) -> Result<BTreeSet<String>> {
     Ok(pointers.map(|pointer| pointer.revision).collect())
 }
 
+/// What a revision adds to the files that are `kept`.
+fn weight(stored: &Stored, kept: &BTreeMap<Vec<u8>, u64>) -> u64 {
+    let added = stored.files.iter().filter(|it| !kept.contains_key(it.0));
+    added.map(|(_, size)| size).sum::<u64>().max(WEIGHT_MIN)
+}
+
 /// Removes revisions so that the `next` one of the share `own` fits. The caller has no lock.
 pub(super) fn make_room(cluster: &dyn Cluster, own: &str, next: &Packed) -> Result<()> {
-    let (mut total, mut spare) = (next.bytes.len() as u64, Vec::new());
+    // By path, so that a chunk counts once, however many revisions have it.
+    let (mut kept, mut spare) = (BTreeMap::from_iter(next.files()), Vec::new());
     for name in shares_with_revisions(cluster)? {
         let (needed, mut revisions) = (
             in_use(cluster, &name)?,
@@ -49,19 +59,21 @@ pub(super) fn make_room(cluster: &dyn Cluster, own: &str, next: &Packed) -> Resu
         let (used, unused): (Vec<_>, Vec<_>) = revisions
             .into_iter()
             .partition(|it| needed.contains(&it.hash));
-        total += used.iter().map(|stored| stored.size).sum::<u64>();
-        let weighed = unused.into_iter().enumerate();
-        spare
-            .extend(weighed.map(|(age, it)| (age, it.size.max(WEIGHT_MIN), name.clone(), it.hash)));
+        kept.extend(used.into_iter().flat_map(|stored| stored.files));
+        let aged = unused.into_iter().enumerate();
+        spare.extend(aged.map(|(age, stored)| (age, name.clone(), stored)));
     }
     // Each share keeps its last revision before any keeps two, so that a busy one takes no other's undo away.
-    spare.sort();
+    spare.sort_by_cached_key(|(age, _, stored)| (*age, weight(stored, &kept)));
+    let mut total = kept.values().sum::<u64>();
     let mut obsolete = BTreeMap::<_, BTreeSet<_>>::new();
-    for (_, weight, name, hash) in spare {
+    for (_, name, stored) in spare {
+        let weight = weight(&stored, &kept);
         if total + weight <= LIMIT {
             total += weight;
+            kept.extend(stored.files);
         } else {
-            obsolete.entry(name).or_default().insert(hash);
+            obsolete.entry(name).or_default().insert(stored.hash);
         }
     }
     for (name, hashes) in obsolete {
@@ -93,7 +105,7 @@ pub fn forget_revisions(
     if typed.is_empty() || cluster.check_writable().is_err() {
         return Ok(is_confirmed);
     }
-    let mut names = shares_with_revisions(cluster)?;
+    let mut names = Vec::from_iter(shares_with_revisions(cluster)?);
     let path = tree_path(typed, &node_name()?, |path| {
         names.iter().any(|name| name.as_bytes() == path)
     });
@@ -132,6 +144,8 @@ pub(crate) fn forget(cluster: &dyn Cluster, name: &str, is_dry: bool) -> Result<
         ShellCommand::new("pmxcfs shares wait").arg(name)
     );
     let count = store.hashes()?.difference(&needed).count();
-    store.remove_if(|hash| !is_dry && !needed.contains(hash))?;
+    if !is_dry {
+        store.remove_if(|hash| !needed.contains(hash))?;
+    }
     Ok(count)
 }

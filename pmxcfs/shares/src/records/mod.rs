@@ -143,7 +143,7 @@ pub(crate) struct Report {
     pub(crate) has_passed: bool,
     /// Always set, since release 0.1.7 refuses to deploy to a watch that does not report it.
     pub(crate) takes_deploys: bool,
-    /// Always set. A watch that does not report it would move the host's excluded files aside.
+    /// Always set. A watch that does not report it would move the host's excluded files aside, and finds no chunks.
     pub(crate) knows_rules: bool,
     pub(crate) answers_surveys: bool,
 }

@@ -445,18 +445,6 @@ fn pointer_can_be_restored_while_its_revision_is_stored() {
 }
 
 #[test]
-fn large_revisions_are_kept_within_the_limit() {
-    let mut nodes = Nodes::deployed();
-    for text in ["a", "b", "c"] {
-        let options = nodes.files(text);
-        sh(&options.directory, "truncate -s 14M large");
-        nodes.begin(&options);
-    }
-    // Two of 15 pieces, the last good one, and the small one before that.
-    assert_eq!(pieces(&nodes).len(), 32);
-}
-
-#[test]
 fn damaged_revision_reaches_no_copy_and_is_replaced_by_a_deploy() {
     let mut nodes = Nodes::deployed();
     let options = nodes.files("new");

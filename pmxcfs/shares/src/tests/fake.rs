@@ -196,6 +196,7 @@ pub(super) struct World {
     /// Each file in `priv`, with the version that has created it. The others are on the disk.
     pub(super) records: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
     version: u64,
+    pub(super) releases: BTreeSet<String>,
     locks: BTreeSet<String>,
     pub(super) log: Vec<String>,
     /// The next fault, and how many calls come before it.
@@ -414,6 +415,10 @@ impl Cluster for Fake {
                 is_complete: true,
             })
         })
+    }
+
+    fn releases(&self) -> BTreeSet<String> {
+        self.world().releases.clone()
     }
 
     fn list(&self, directory: &[u8]) -> Result<Vec<Vec<u8>>> {

@@ -17,7 +17,6 @@ use crate::{
     },
     options::{DeployOptions, DeploysAction, Reason},
     records::Records,
-    source::revision::store::Store,
 };
 
 impl Nodes {
@@ -52,7 +51,7 @@ impl Nodes {
         Vec::from_iter(list.iter().map(word)).join(" ")
     }
 
-    fn undo(&mut self, number: Option<u64>, allow: &[Reason]) -> Result<()> {
+    pub(super) fn undo(&mut self, number: Option<u64>, allow: &[Reason]) -> Result<()> {
         let (host, options) = (
             &self.hosts[1],
             DeployOptions {
@@ -182,42 +181,6 @@ fn fetched_files_equal_the_copy_and_overwrite_nothing() {
         directory,
     });
     assert_has(&again.unwrap_err().to_string(), "is not empty");
-}
-
-#[test]
-fn all_shares_have_one_limit_and_a_small_one_keeps_its_undo() {
-    let mut nodes = Nodes::deployed();
-    nodes.deploy(&nodes.files("new"));
-    let mut stored = |name: &str| {
-        nodes.save(&format!("{name}/conf"), "old");
-        nodes.share(name, &[]);
-        for text in ["a", "b"] {
-            let options = DeployOptions {
-                name: name.to_owned(),
-                ..nodes.files(text)
-            };
-            sh(&options.directory, "truncate -s 11M large");
-            nodes.begin(&options);
-            nodes.settle();
-        }
-    };
-    stored("one");
-    stored("two");
-    let revisions = |name| {
-        Store::new(&*nodes.hosts[1].cluster, name)
-            .revisions()
-            .unwrap()
-    };
-    let large = |name| {
-        revisions(name)
-            .iter()
-            .filter(|it| it.size > 1 << 20)
-            .count()
-    };
-    assert_eq!(
-        (large("one"), large("two"), revisions("web").len()),
-        (1, 2, 3)
-    );
 }
 
 #[test]

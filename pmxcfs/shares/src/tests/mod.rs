@@ -14,6 +14,7 @@ mod history;
 mod idle_units;
 mod moments;
 mod nodes;
+mod revisions;
 mod rules;
 mod sources;
 mod states;

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use pmxcfs_client::restore_rules::pieces_named_by;
+use pmxcfs_client::restore_rules::is_pointer;
 use serde_json::Value;
 
 use super::super::answer::ApiError;
@@ -60,17 +60,14 @@ pub(super) fn check_no_pointer(host: &Host, inner: &Path) -> Result<(), ApiError
     let is_at_top = inner.components().count() == 1;
     let content = is_at_top.then(|| std::fs::read(host.paths.pve("").join(inner)).ok());
     let name = inner.as_os_str().as_encoded_bytes();
-    match content
-        .flatten()
-        .and_then(|content| pieces_named_by(name, &content))
-    {
-        Some(_) => Err(ApiError::new(
+    if content.flatten().is_some_and(|it| is_pointer(name, &it)) {
+        return Err(ApiError::new(
             400,
             format!(
                 "cannot change '{}': it names a deploy; to undo that, see Services",
                 inner.display()
             ),
-        )),
-        None => Ok(()),
+        ));
     }
+    Ok(())
 }

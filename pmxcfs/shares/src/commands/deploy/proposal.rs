@@ -8,7 +8,7 @@ use pmxcfs_client::messages::waiting;
 
 use super::wanted::{Origin, Wanted};
 use crate::{
-    cluster::take_lock,
+    cluster::{Cluster, take_lock},
     files::{
         Digest,
         rules::{RULES_FILE, Rules},
@@ -27,8 +27,9 @@ use crate::{
         guards::doomed_links,
         revision::{
             Revision,
+            packed::{Form, Packed},
             read::read,
-            store::{Packed, Store},
+            store::Store,
         },
     },
     turn::{group::Group, service::Service},
@@ -68,7 +69,7 @@ impl Proposal {
             }
             Source::Directory(_) | Source::OtherFile(..) => (None, None),
         };
-        let packed = Packed::new(&wanted.revision, salt)?;
+        let packed = Packed::new(name, &wanted.revision, salt, form(cluster, &snapshot))?;
         let pointer = wanted.pointer(host, &packed)?;
         let mut plan = plan(&Facts {
             old: old.as_ref().unwrap_or(&Revision::default()),
@@ -163,6 +164,16 @@ impl Proposal {
         let checked = staged.map(|()| service.check());
         copy.lock()?.versions.discard_staged()?;
         Ok(checked?.err().map(|error| format!("{error:#}")))
+    }
+}
+
+/// The form of a revision that all nodes can read. One that does not share the service may still deploy it.
+pub(crate) fn form(cluster: &dyn Cluster, snapshot: &Snapshot) -> Form {
+    // The watches have learned rules and chunks in the same release.
+    let has_old_watch = snapshot.reports().any(|(_, report)| !report.knows_rules);
+    match has_old_watch || cluster.releases().contains("0.1.7") {
+        true => Form::Pieces,
+        false => Form::Chunks,
     }
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, bail};
 
 use super::{
     interrupt,
-    proposal::{Proposal, check_nodes},
+    proposal::{Proposal, check_nodes, form},
     wanted::pointer_to,
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     records::{Record, Records, last_deploy::LastDeploy, pointer::Pointer},
     source::{
         Source, point_to,
-        revision::store::{Packed, Store},
+        revision::{packed::Packed, store::Store},
         save_history,
     },
     turn::conclusion::{conclude_locked, has_worked},
@@ -29,7 +29,10 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
     let Proposal {
         pointer, present, ..
     } = proposal;
-    if !proposal.is_present() {
+    let store = Store::new(cluster, name);
+    // A node with release 0.1.7 may have joined since the present files were stored, and needs them in pieces.
+    let is_stored = proposal.is_present() && store.has(&proposal.packed)?;
+    if !is_stored {
         make_room(cluster, name, &proposal.packed)?;
     }
     let mut locks = take_lock(cluster, name)?;
@@ -48,8 +51,7 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
     check_nodes(&snapshot, name, &proposal.wanted.revision)?;
 
     let deploy = record(host, name, proposal, &snapshot)?;
-    if !proposal.is_present() {
-        let store = Store::new(cluster, name);
+    if !is_stored {
         store.remove_leftovers()?;
         store.save(&proposal.packed)?;
     }
@@ -89,7 +91,7 @@ fn record(host: &Host, name: &str, proposal: &Proposal, snapshot: &Snapshot) -> 
         _ if !has_run => None,
         (None, Source::Deployed(pointer), Some(_)) => Some(pointer.clone()),
         (None, Source::Directory(_), Some(files)) => {
-            let packed = Packed::new(files, None)?;
+            let packed = Packed::new(name, files, None, form(cluster, snapshot))?;
             Store::new(cluster, name).save(&packed)?;
             Some(pointer_to(host, &packed)?)
         }

@@ -24,8 +24,8 @@ use crate::{
         guards::{check_checkout, check_contents},
         revision::{
             Revision,
+            packed::Packed,
             read::{read, read_rules},
-            store::Packed,
         },
     },
 };
@@ -94,7 +94,7 @@ pub(super) fn pointer_to(host: &Host, packed: &Packed) -> Result<Pointer> {
     Ok(Pointer {
         format: FORMAT,
         revision: packed.hash.clone(),
-        size: packed.bytes.len(),
+        size: packed.size,
         commit: None,
         is_modified: false,
         user: one_line(&user).into_owned(),

@@ -3,7 +3,7 @@
 //! | module | task |
 //! |---|---|
 //! | `read` | makes one from a directory |
-//! | `archive` | its stored form |
+//! | `archive`, `packed` | its stored form |
 //! | `store` | the revisions in the tree |
 //! | `owners` | the names and numbers of users and groups |
 //!
@@ -12,6 +12,7 @@
 
 mod archive;
 pub(crate) mod owners;
+pub(crate) mod packed;
 pub(crate) mod read;
 pub(crate) mod store;
 

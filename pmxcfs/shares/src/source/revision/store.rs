@@ -1,93 +1,70 @@
-//! The revisions of a share in the tree: `priv/pmxcfs-revisions/NAME/HASH.00`, `HASH.01` and so on are the pieces of an
-//! archive. Only the holder of the share's lock changes them.
+//! The revisions of a share in the tree, in the files that [`pmxcfs_client::revisions`] names. Only the holder of the
+//! share's lock changes them.
 //!
-//! Invariant: the first piece of a revision is written last and removed first, so without it the others are leftovers.
+//! Invariant: the *head* of a revision, which is its index or its first piece, is written last and removed first. A file
+//! that belongs to no head is a leftover.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
-use corosync_os::text::hex;
+use anyhow::{Context as _, Result, ensure};
+use pmxcfs_client::revisions::{CHUNKS, INDEX, Paths};
 use pmxcfs_core::{
     layout::REVISIONS,
-    memdb::{MAX_FILE_SIZE, join, printable, split},
+    memdb::{join, printable, split},
 };
-use sha2::{Digest as _, Sha256};
 
 use super::{
     Revision, Salt,
-    archive::{pack, unpack},
+    archive::unpack,
+    packed::{Packed, hash_of},
 };
 use crate::{
     cluster::Cluster,
     records::pointer::{Pointer, short},
 };
 
-const PIECE: usize = MAX_FILE_SIZE as usize;
-
-/// A revision that is ready to be stored.
-pub(crate) struct Packed {
-    pub(crate) hash: String,
-    pub(crate) bytes: Vec<u8>,
-}
-
-impl Packed {
-    /// With the salt of the last revision, the same files get the same hash.
-    pub(crate) fn new(revision: &Revision, salt: Option<Salt>) -> Result<Self> {
-        let bytes = pack(revision, salt.map_or_else(new_salt, Ok)?)?;
-        let hash = hex(&Sha256::digest(&bytes));
-        Ok(Self { hash, bytes })
-    }
-}
-
-fn new_salt() -> Result<Salt> {
-    let mut random = [0; size_of::<Salt>()];
-    getrandom::fill(&mut random).map_err(|error| anyhow!("no random numbers: {error}"))?;
-    Ok(Salt::from_le_bytes(random))
-}
-
 pub(crate) struct Stored {
     pub(crate) hash: String,
-    /// In bytes.
-    pub(crate) size: u64,
+    /// The path and size of each file. Other revisions may have some of them too.
+    pub(crate) files: BTreeMap<Vec<u8>, u64>,
 }
 
 /// The shares that have revisions.
-pub(crate) fn shares_with_revisions(cluster: &dyn Cluster) -> Result<Vec<String>> {
-    let names = cluster
-        .list(REVISIONS.as_bytes())?
-        .into_iter()
-        .map(|path| printable(split(&path).1));
-    // The others are lists of deploys.
-    Ok(names.filter(|name| !name.contains('+')).collect())
+pub(crate) fn shares_with_revisions(cluster: &dyn Cluster) -> Result<BTreeSet<String>> {
+    let share = |path: Vec<u8>| {
+        let name = printable(split(&path).1);
+        let name = name.strip_suffix(CHUNKS).unwrap_or(&name);
+        // The others are lists of deploys.
+        (!name.contains('+')).then(|| name.to_owned())
+    };
+    let paths = cluster.list(REVISIONS.as_bytes())?;
+    Ok(paths.into_iter().filter_map(share).collect())
 }
 
 pub(crate) struct Store<'a> {
     cluster: &'a dyn Cluster,
-    directory: Vec<u8>,
+    paths: Paths<'a>,
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn new(cluster: &'a dyn Cluster, name: &str) -> Self {
-        let directory = join(REVISIONS.as_bytes(), name.as_bytes());
-        Self { cluster, directory }
+    pub(crate) fn new(cluster: &'a dyn Cluster, name: &'a str) -> Self {
+        let paths = Paths(name);
+        Self { cluster, paths }
     }
 
-    fn piece(&self, hash: &str, number: usize) -> Vec<u8> {
-        join(&self.directory, format!("{hash}.{number:02}").as_bytes())
+    fn parts(&self, pointer: &Pointer) -> Result<Vec<Vec<u8>>> {
+        let index = self.cluster.read(&self.paths.index(&pointer.revision))?;
+        Ok(self.paths.parts(&pointer.revision, pointer.size, &index))
     }
 
-    fn pieces(&self, pointer: &Pointer) -> impl Iterator<Item = Vec<u8>> {
-        (0..pointer.size.div_ceil(PIECE)).map(|number| self.piece(&pointer.revision, number))
-    }
-
-    /// Fails if a piece is missing. This reads none of them.
+    /// Fails if a piece or a chunk is missing. This reads none of them.
     pub(crate) fn check_present(&self, pointer: &Pointer) -> Result<()> {
-        let present = self.cluster.list(&self.directory)?;
+        let (parts, present) = (self.parts(pointer)?, self.files()?);
         ensure!(
-            self.pieces(pointer).all(|piece| present.contains(&piece)),
+            parts.iter().all(|part| present.contains(part)),
             "revision {} is no longer stored, so the copy stays as it is; deploy its files again",
             short(&pointer.revision)
         );
@@ -103,10 +80,10 @@ impl<'a> Store<'a> {
     /// Returns nothing if the revision is missing or damaged.
     pub(crate) fn load_if_whole(&self, pointer: &Pointer) -> Result<Option<(Revision, Salt)>> {
         let mut bytes = Vec::with_capacity(pointer.size);
-        for piece in self.pieces(pointer) {
-            bytes.extend(self.cluster.read(&piece)?);
+        for part in self.parts(pointer)? {
+            bytes.extend(self.cluster.read(&part)?);
         }
-        let is_whole = hex(&Sha256::digest(&bytes)) == pointer.revision;
+        let is_whole = hash_of(&bytes) == pointer.revision;
         let mut unpacked = is_whole.then(|| unpack(&bytes)).transpose();
         if let Ok(Some((revision, _))) = &mut unpacked {
             revision.drop_excluded();
@@ -114,16 +91,33 @@ impl<'a> Store<'a> {
         unpacked.with_context(|| format!("cannot read revision {}", short(&pointer.revision)))
     }
 
-    /// Stores a revision as the newest one. Its pieces are replaced as a whole, since a node may be reading them.
+    /// Whether a revision is stored in just this form.
+    pub(crate) fn has(&self, packed: &Packed) -> Result<bool> {
+        Ok(self.files()?.contains(&packed.head.0))
+    }
+
+    /// Stores a revision as the newest one. It writes only the parts that are missing or damaged.
     pub(crate) fn save(&self, packed: &Packed) -> Result<()> {
-        let new = join(&self.directory, b"new.tmp.0");
-        // A leftover would pass its age on to the revision.
-        self.cluster.remove(&new)?;
-        let mut pieces = packed.bytes.chunks(PIECE).enumerate().rev();
-        let saved = pieces.try_for_each(|(number, piece)| {
-            self.cluster.write(&new, piece.to_vec())?;
-            self.cluster.rename(&new, &self.piece(&packed.hash, number))
-        });
+        let (cluster, (head, content)) = (self.cluster, &packed.head);
+        let save = || {
+            for (path, data) in &packed.rest {
+                if cluster.read(path)? != *data {
+                    cluster.write(path, data.clone())?;
+                }
+            }
+            // The head is replaced as a whole, since a node may be reading it.
+            let new = join(split(head).0, b"new.tmp.0");
+            // A leftover would pass its age on to the revision.
+            cluster.remove(&new)?;
+            cluster.write(&new, content.clone())?;
+            cluster.rename(&new, head)?;
+            // An earlier index would be read instead of the pieces, and may be damaged.
+            match self.paths.index(&packed.hash) {
+                index if index != *head => cluster.remove(&index),
+                _ => Ok(()),
+            }
+        };
+        let saved = save();
         if saved.is_err() {
             // The tree may be full. If this fails too, the next deploy removes them.
             self.remove_leftovers().ok();
@@ -132,63 +126,85 @@ impl<'a> Store<'a> {
     }
 
     pub(crate) fn remove_leftovers(&self) -> Result<()> {
-        let mut stored = self.stored()?;
-        stored.retain(|hash, pieces| !pieces.contains(&self.piece(hash, 0)));
-        stored.values().try_for_each(|pieces| self.remove(pieces))
+        self.remove_if(|_| false)
     }
 
     /// Removes all revisions of the share.
     pub(crate) fn clear(&self) -> Result<()> {
-        self.remove(&self.cluster.list(&self.directory)?)?;
-        self.cluster.remove(&self.directory)
+        self.remove_if(|_| true)?;
+        let directories = self.paths.directories();
+        directories
+            .iter()
+            .try_for_each(|it| self.cluster.remove(it))
     }
 
-    /// The revisions that have all their pieces, the newest first.
+    /// The newest comes first.
     pub(crate) fn revisions(&self) -> Result<Vec<Stored>> {
-        let mut found = Vec::new();
-        for (hash, pieces) in self.stored()? {
-            if let Some(last) = pieces.last().filter(|_| pieces[0] == self.piece(&hash, 0)) {
-                let size = ((pieces.len() - 1) * PIECE) as u64 + self.cluster.size(last)?;
-                found.push((
-                    self.cluster.version_after_creation(&pieces[0])?,
-                    Stored { hash, size },
-                ));
+        let present = self.files()?;
+        let size = |path: &Vec<u8>| Ok((path.clone(), self.cluster.size(path)?));
+        let sizes: BTreeMap<_, _> = present.iter().map(size).collect::<Result<_>>()?;
+        let mut found = BTreeMap::<_, (u64, BTreeMap<_, _>)>::new();
+        for (head, hash) in heads(&present) {
+            let (stored_at, files) = found.entry(hash.clone()).or_default();
+            *stored_at = self.cluster.version_after_creation(head)?.max(*stored_at);
+            for path in self.files_of(head, &hash, &present)? {
+                files.extend(sizes.get(&path).map(|size| (path, *size)));
             }
         }
-        found.sort_by_key(|(stored_at, _)| Reverse(*stored_at));
-        Ok(found.into_iter().map(|(_, stored)| stored).collect())
+        let mut found = Vec::from_iter(found);
+        found.sort_by_key(|(_, (stored_at, _))| Reverse(*stored_at));
+        let stored = |(hash, (_, files))| Stored { hash, files };
+        Ok(found.into_iter().map(stored).collect())
     }
 
-    /// Removes the revisions whose hashes `is_obsolete` selects.
+    /// Removes the revisions whose hashes `is_obsolete` selects, and all that no other one needs.
     pub(crate) fn remove_if(&self, is_obsolete: impl Fn(&str) -> bool) -> Result<()> {
-        let stored = self.stored()?;
-        let mut obsolete = stored.iter().filter(|(hash, _)| is_obsolete(hash));
-        obsolete.try_for_each(|(_, pieces)| self.remove(pieces))
-    }
-
-    /// The hashes of all revisions, whole or not.
-    pub(crate) fn hashes(&self) -> Result<BTreeSet<String>> {
-        Ok(self.stored()?.into_keys().collect())
-    }
-
-    /// The pieces of each revision in their order, by its hash.
-    fn stored(&self) -> Result<BTreeMap<String, Vec<Vec<u8>>>> {
-        let (mut paths, mut stored) = (
-            self.cluster.list(&self.directory)?,
-            BTreeMap::<_, Vec<_>>::new(),
-        );
-        paths.sort();
-        for path in paths {
-            let name = printable(split(&path).1);
-            let hash = name.split('.').next().unwrap_or_default();
-            stored.entry(hash.to_owned()).or_default().push(path);
+        let (present, mut needed) = (self.files()?, BTreeSet::new());
+        for (head, hash) in heads(&present) {
+            match is_obsolete(&hash) {
+                true => self.cluster.remove(head)?,
+                false => needed.extend(self.files_of(head, &hash, &present)?),
+            }
         }
-        Ok(stored)
+        let mut leftovers = present.difference(&needed);
+        leftovers.try_for_each(|path| self.cluster.remove(path))
     }
 
-    fn remove(&self, pieces: &[Vec<u8>]) -> Result<()> {
-        pieces
-            .iter()
-            .try_for_each(|piece| self.cluster.remove(piece))
+    /// The hashes of all revisions.
+    pub(crate) fn hashes(&self) -> Result<BTreeSet<String>> {
+        Ok(heads(&self.files()?).map(|(_, hash)| hash).collect())
     }
+
+    fn files(&self) -> Result<BTreeSet<Vec<u8>>> {
+        let mut files = BTreeSet::new();
+        for directory in self.paths.directories() {
+            files.extend(self.cluster.list(&directory)?);
+        }
+        Ok(files)
+    }
+
+    /// A head, and the files that belong to it.
+    fn files_of(
+        &self,
+        head: &[u8],
+        hash: &str,
+        present: &BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<Vec<u8>>> {
+        if head == self.paths.index(hash) {
+            let mut files = self.paths.chunks(&self.cluster.read(head)?);
+            files.push(head.to_vec());
+            return Ok(files);
+        }
+        let pieces = (0..).map(|number| self.paths.piece(hash, number));
+        Ok(pieces.take_while(|it| present.contains(it)).collect())
+    }
+}
+
+/// The heads among these files, each with the hash of its revision.
+fn heads(files: &BTreeSet<Vec<u8>>) -> impl Iterator<Item = (&[u8], String)> {
+    files.iter().filter_map(|path| {
+        let name = printable(split(path).1);
+        let hash = name.strip_suffix(INDEX).or(name.strip_suffix(".00"))?;
+        Some((&path[..], hash.to_owned()))
+    })
 }
