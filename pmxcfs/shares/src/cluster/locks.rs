@@ -17,6 +17,11 @@ pub(crate) fn watch_of(instance: &str) -> String {
     format!("pmxcfs-watch@{instance}")
 }
 
+/// The full name of that unit.
+pub(crate) fn watch_unit(share: &str) -> String {
+    format!("{}.service", watch_of(share))
+}
+
 /// The locks of a turn. They are released when this is dropped, and when the process is killed.
 pub(crate) trait TurnLocks: Send {
     /// Fails if one of them was lost.

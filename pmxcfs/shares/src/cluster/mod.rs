@@ -6,7 +6,7 @@ pub(crate) mod members;
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    os::unix::fs::MetadataExt as _,
+    os::{fd::AsFd, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,13 +16,16 @@ use corosync_client::qb::{
     client::Client,
     wire::{REQUEST_HEADER_LEN, RequestHeader},
 };
+use corosync_os::readiness::wait_ready;
 use nix::sys::statfs::fstatfs;
 use pmxcfs_client::{
     messages::waiting,
     mount::Mount,
     report::{self, Report},
+    runtime,
 };
 use pmxcfs_core::{memdb::printable, merge::record::Version};
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use self::{
     locks::{LockCommands, TurnLocks, watch_of},
@@ -33,6 +36,8 @@ use crate::say;
 /// The number of the request to the daemon's service `pve2` that writes to the cluster log.
 const LOG_REQUEST: i32 = 7;
 const LOG_WITHIN: Duration = Duration::from_secs(5);
+/// The pause between two looks at a read-only node if no event comes, as with Proxmox VE's daemon.
+const WITHOUT_NEWS: Duration = Duration::from_secs(60);
 
 /// Fails once the daemon that was running at its creation has stopped, even if another has started since.
 pub(crate) type SameDaemon = Box<dyn Fn() -> Result<()>>;
@@ -43,6 +48,7 @@ pub(crate) trait Cluster: Send + Sync {
     fn shared(&self, name: &str) -> PathBuf;
     fn check_mounted(&self) -> Result<()>;
     fn check_writable(&self) -> Result<()>;
+    fn await_writable(&self);
     fn same_daemon(&self) -> Result<SameDaemon>;
     fn members(&self) -> Result<Members>;
     /// Those of the members' daemons, as far as they are known.
@@ -113,6 +119,22 @@ impl Cluster for Mounted {
 
     fn check_writable(&self) -> Result<()> {
         self.mount()?.check_writable()
+    }
+
+    fn await_writable(&self) {
+        loop {
+            // The daemon replaces its report when this changes.
+            let news = inotify::init(CreateFlags::CLOEXEC).ok().filter(|news| {
+                inotify::add_watch(news, runtime::USUAL, WatchFlags::MOVED_TO).is_ok()
+            });
+            if self.check_writable().is_ok() {
+                return;
+            }
+            wait_ready(
+                news.as_ref().map(AsFd::as_fd).as_slice(),
+                Some(WITHOUT_NEWS),
+            );
+        }
     }
 
     fn same_daemon(&self) -> Result<SameDaemon> {

@@ -1,24 +1,18 @@
 //! A report belongs to one installation of a node. A host that joins or is restored under a known name must not inherit
 //! it, so after each start of the daemon, a host withdraws what it cannot have said.
 
-use std::time::Duration;
-
 use anyhow::Result;
 
 use crate::{
-    cluster::{locks::watch_of, take_lock},
+    cluster::{locks::watch_unit, take_lock},
     host::Host,
     records::Records,
 };
 
-const POLL: Duration = Duration::from_secs(1);
-
 /// Waits until this node is writable, and removes what it is said to report about services that it does not share.
 pub(crate) fn withdraw_inherited(host: &Host) -> Result<()> {
     let cluster = &*host.cluster;
-    while cluster.check_writable().is_err() {
-        host.clock.pause(POLL);
-    }
+    cluster.await_writable();
     for name in Records::services(cluster)? {
         if is_inherited(host, &name)? {
             // `pmxcfs share` may be holding it.
@@ -37,6 +31,6 @@ fn is_inherited(host: &Host, name: &str) -> Result<bool> {
         return Ok(false);
     }
     // A watch without a copy has no settings.
-    let watch = host.systemd.unit(&format!("{}.service", watch_of(name)))?;
+    let watch = host.systemd.unit(&watch_unit(name))?;
     Ok(watch.get("UnitFileState") != "enabled" && !watch.runs_or_returns())
 }

@@ -17,7 +17,10 @@ use pmxcfs_core::memdb::VIRTUAL_NAMES;
 
 use super::{adopt::Adoption, shares::POLL};
 use crate::{
-    cluster::{locks::watch_of, take_lock},
+    cluster::{
+        locks::{watch_of, watch_unit},
+        take_lock,
+    },
     copy::{LocalCopy, place},
     files::{Listing, remove, rules::Rules},
     host::{
@@ -529,10 +532,6 @@ fn end_turn(host: &Host, share: LocalShare) -> Result<()> {
         say(&format!("warning: {error:#}"));
     }
     Ok(())
-}
-
-fn watch_unit(name: &str) -> String {
-    format!("{}.service", watch_of(name))
 }
 
 fn control_watch(verb: &str, name: &str) -> Result<()> {

@@ -397,6 +397,11 @@ impl Cluster for Fake {
         self.call(|world| self.check_quorum(world))
     }
 
+    fn await_writable(&self) {
+        // Nothing could change meanwhile.
+        self.check_writable().unwrap();
+    }
+
     fn same_daemon(&self) -> Result<SameDaemon> {
         self.check_mounted()?;
         let fake = self.clone();

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cluster::{
         Cluster,
-        locks::{TurnLocks, watch_of},
+        locks::{TurnLocks, watch_unit},
         members::{Members, Presence},
     },
     copy::restricted::RestrictedCopy,
@@ -154,8 +154,7 @@ impl Agent {
     }
 
     fn watch(&self) -> Result<Unit> {
-        let name = format!("{}.service", watch_of(&self.share.name));
-        self.host.systemd.unit(&name)
+        self.host.systemd.unit(&watch_unit(&self.share.name))
     }
 
     /// Finds the units that have exited in a turn which the last watch has not ended. systemd may have forgotten them.

@@ -11,7 +11,7 @@ use super::{
     service::Service,
 };
 use crate::{
-    cluster::{locks::watch_of, members::Members},
+    cluster::{locks::watch_unit, members::Members},
     copy::restricted::RestrictedCopy,
     files::Digest,
     host::{Host, share::LocalShare},
@@ -88,9 +88,7 @@ fn due_part(
     files: Digest,
     turns: Turns,
 ) -> Result<Option<Part>> {
-    let watch = host
-        .systemd
-        .unit(&format!("{}.service", watch_of(&share.name)))?;
+    let watch = host.systemd.unit(&watch_unit(&share.name))?;
     let report = share.records.report(&host.node).read(&*host.cluster)?;
     let Some(report) = report.filter(|report| report.state != Reported::Blocked) else {
         return Ok(None);
