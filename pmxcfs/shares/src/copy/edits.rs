@@ -1,6 +1,10 @@
 //! Finds what somebody has changed in a copy itself, and saves it before a turn replaces it.
+//!
+//! New files that have an edit too *take it over*. It stays an edit until they have worked everywhere, since a failure
+//! takes them away again.
 
 use std::{
+    collections::BTreeSet,
     io,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
@@ -88,25 +92,40 @@ pub(super) fn compare(present: &Listed, good: &Listing, rules: &Rules) -> Invent
     }
 }
 
-/// The paths whose contents are in neither listing, and would be lost when the copy gets the `new` files.
-pub(super) fn endangered(present: &Listed, good: Option<&Listing>, new: &Listing) -> Vec<PathBuf> {
-    let mut lost = Vec::new();
-    let changed = present.files.differences(new).into_iter();
-    for (path, entry) in changed.filter_map(|path| present.files.0.get_key_value(path)) {
-        let known = [good, Some(new)].map(|known| known?.content(path));
-        match entry.content {
-            // No listing has a repository, which would go with its directory.
-            Content::Directory if new.content(path) != Some(Content::Directory) => {
-                let git = path.join(GIT);
-                if !present.holds_excluded(path) && present.top.stat(&git).is_ok() {
-                    lost.push(git);
-                }
-            }
-            content if known.contains(&Some(content)) => {}
-            _ => lost.push(path.clone()),
-        }
-    }
-    lost
+/// The files and links that somebody has put into a copy. `taken_over` are such paths that the `good` files have too.
+pub(super) fn written(present: &Listing, good: &Listing, taken_over: Vec<PathBuf>) -> Vec<PathBuf> {
+    let mut changed = present.differences(good);
+    changed.retain(|path| present.content(path) != good.content(path));
+    let changed = changed.into_iter().map(Path::to_owned);
+    let mut paths = BTreeSet::from_iter(changed.chain(taken_over));
+    paths.retain(|path| is_leaf(present, path));
+    paths.into_iter().collect()
+}
+
+/// Whether a path has a content of its own that the copy would lose with the `next` files.
+pub(super) fn is_endangered(present: &Listing, next: &Listing, path: &Path) -> bool {
+    is_leaf(present, path) && present.content(path) != next.content(path)
+}
+
+fn is_leaf(files: &Listing, path: &Path) -> bool {
+    files
+        .content(path)
+        .is_some_and(|it| it != Content::Directory)
+}
+
+/// The repositories that would go with their directories. No listing has them.
+pub(super) fn endangered_repositories(present: &Listed, next: &Listing) -> Vec<PathBuf> {
+    let is_directory = |files: &Listing, path| files.content(path) == Some(Content::Directory);
+    let mut gone = present.files.differences(next);
+    gone.retain(|path| {
+        is_directory(&present.files, path)
+            && !is_directory(next, path)
+            && !present.holds_excluded(path)
+    });
+    let repositories = gone.into_iter().map(|path| path.join(GIT));
+    repositories
+        .filter(|git| present.top.stat(git).is_ok())
+        .collect()
 }
 
 /// Saves paths of a copy below `aside`.

@@ -234,15 +234,21 @@ impl LocalCopy {
     }
 
     /// Puts the staged files into the copy. Either [`Versions::accept`] or [`Self::put_back`] must follow.
-    pub(crate) fn begin_trial(&self, staged: Staged, label: Option<&Digest>) -> Result<()> {
+    pub(crate) fn begin_trial(&self, mut staged: Staged, label: Option<&Digest>) -> Result<()> {
         self.save_released(&staged.rules)?;
         let present = self.open_and_list(&staged.rules)?;
         excluded::check_room(&present.top, &present.excluded, &staged.files)?;
-        let good = self.versions.has_had_turn().then_some(&staged.good.files);
-        self.keep_aside(
-            &present.top,
-            &edits::endangered(&present, good, &staged.files),
-        )?;
+        let good = match self.versions.has_had_turn() {
+            true => &staged.good.files,
+            false => &Listing::default(),
+        };
+        let written = edits::written(&present.files, good, self.versions.taken_over("good")?);
+        let (mut lost, taken_over): (Vec<_>, _) = written
+            .into_iter()
+            .partition(|path| edits::is_endangered(&present.files, &staged.files, path));
+        lost.extend(edits::endangered_repositories(&present, &staged.files));
+        self.keep_aside(&present.top, &lost)?;
+        staged.taken_over = taken_over;
         let trial = self.versions.keep_staged_as("trial", staged, label)?;
         let top = Directory::open(&self.versions.at("trial"))?;
         mirror((&top, &trial.files), &present)
@@ -293,6 +299,12 @@ impl LocalCopy {
         let files = &mut source.files.0;
         files.retain(|path, entry| !own_rules.excludes(path, entry.content == Content::Directory));
         let mut copy = self.open_and_list(&rules)?;
+        let mut lost = self.versions.taken_over("trial")?;
+        lost.retain(|path| edits::is_endangered(&copy.files, &source.files, path));
+        // The disk may be full. The service matters more, and the files that have failed have the same contents.
+        if let Err(error) = self.keep_aside(&copy.top, &lost) {
+            say(&format!("warning: {error:#}"));
+        }
         // The service may have written them during the trial, and nothing may keep it from going back.
         let obstacles = excluded::in_the_way(&copy.excluded, &source.files);
         if !obstacles.is_empty() {

@@ -42,6 +42,8 @@ pub(crate) struct Staged {
     pub(super) unsynced: Vec<PathBuf>,
     /// The host's files that are among the staged ones for the check.
     pub(super) lent: Vec<PathBuf>,
+    /// The edits of the copy that these files have too.
+    pub(super) taken_over: Vec<PathBuf>,
 }
 
 /// Gives `staged` just the files that `read` visits, whatever it has now. `known` is what the directory `good` has.
@@ -94,6 +96,7 @@ pub(super) fn stage(
         good: known,
         unsynced,
         lent: Vec::new(),
+        taken_over: Vec::new(),
     })
 }
 

@@ -13,13 +13,16 @@
 //! | `edited/TIME` | what somebody had changed in the copy itself |
 //!
 //! The files of a deploy have a *label* in `good` and `trial`: the digest of their revision, which a listing cannot tell.
-//! A version also has the rules that say which paths of the copy are no part of it.
+//! A version also has the rules that say which paths of the copy are no part of it, and a list of the edits that it has
+//! taken over.
 //!
 //! Invariant: no file of a version is ever rewritten, and those of a deploy also keep their modes.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Write as _},
+    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -37,7 +40,7 @@ use crate::files::{
     directory::Directory,
     remove,
     rules::Rules,
-    walk::{KEPT_RULES, LABEL, if_present},
+    walk::{KEPT_RULES, LABEL, TAKEN_OVER, if_present},
 };
 
 #[derive(Clone, Debug)]
@@ -101,6 +104,27 @@ impl Versions {
             None if self.label_of(version).is_some() => Rules::parse(b""),
             None => Ok(Rules::default()),
         }
+    }
+
+    /// The edits that a version has taken over.
+    pub(super) fn taken_over(&self, version: &str) -> Result<Vec<PathBuf>> {
+        let path = self.at(version).join(TAKEN_OVER);
+        let list = if_present(fs::read(&path), &path)?.unwrap_or_default();
+        let paths = list.split(|byte| *byte == 0).filter(|it| !it.is_empty());
+        Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect())
+    }
+
+    /// Stops counting what the good files have taken over as edits, if `has_worked` says so of their label. Files
+    /// without one are from the mount, which has a history.
+    pub(crate) fn settle_edits(
+        &self,
+        has_worked: impl FnOnce(&Digest) -> Result<bool>,
+    ) -> Result<()> {
+        let list = self.at("good").join(TAKEN_OVER);
+        if list.exists() && self.label().map_or(Ok(true), |it| has_worked(&it))? {
+            remove(&list)?;
+        }
+        Ok(())
     }
 
     /// The files to which a turn would go back.
@@ -190,7 +214,7 @@ impl Versions {
         staging::stage(&staged, (&self.at("good"), self.good()?), rules, read)
     }
 
-    /// The staged files get their label and their rules only now, since the check would see those.
+    /// The staged files get their label, rules and list of edits only now, since the check would see those.
     pub(super) fn keep_staged_as(
         &self,
         name: &str,
@@ -202,20 +226,24 @@ impl Versions {
             mut unsynced,
             rules,
             lent,
+            taken_over,
             ..
         } = staged;
         let top = Directory::open(&self.staged())?;
+        let edits = taken_over.iter().map(|path| path.as_os_str().as_bytes());
+        let edits = Vec::from_iter(edits).join(&0);
         let keep = || {
             for path in &lent {
                 top.remove(path)?;
                 unsynced.extend(path.parent().map(|parent| top.shown(parent)));
             }
             for (name, text) in [
-                (LABEL, label.map(Digest::as_str)),
-                (KEPT_RULES, rules.text()),
+                (LABEL, label.map(|label| label.as_str().as_bytes())),
+                (KEPT_RULES, rules.text().map(str::as_bytes)),
+                (TAKEN_OVER, Some(&edits[..]).filter(|it| !it.is_empty())),
             ] {
                 if let Some(text) = text {
-                    top.create_file(name.as_ref())?.write_all(text.as_bytes())?;
+                    top.create_file(name.as_ref())?.write_all(text)?;
                     unsynced.push(self.staged().join(name));
                 }
             }
@@ -286,11 +314,14 @@ impl Versions {
         self.retire("old")
     }
 
-    /// Deletes the files on trial, since the disk may be full. The trial lasts, with its label and its rules.
+    /// Deletes the files on trial, since the disk may be full. The trial lasts, with its label, rules and list of edits.
     pub(super) fn empty_trial(&self) -> io::Result<()> {
         for entry in fs::read_dir(self.at("trial"))? {
             let entry = entry?;
-            if entry.file_name() != LABEL && entry.file_name() != KEPT_RULES {
+            if [LABEL, KEPT_RULES, TAKEN_OVER]
+                .iter()
+                .all(|kept| entry.file_name() != *kept)
+            {
                 remove(&entry.path())?;
             }
         }

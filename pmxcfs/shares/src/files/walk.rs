@@ -19,9 +19,10 @@ use super::{
 
 /// In a copy, this has new files until all of them are written.
 pub(crate) const INCOMING: &str = ".#pmxcfs";
-/// In a version of a copy, these have its label and its rules.
+/// In a version of a copy, these have its label, its rules, and the paths of the edits that it has taken over.
 pub(crate) const LABEL: &str = ".#revision";
 pub(crate) const KEPT_RULES: &str = ".#rules";
+pub(crate) const TAKEN_OVER: &str = ".#edits";
 pub(crate) const GIT: &str = ".git";
 
 /// Which entries of a directory count. Those that the rules exclude never do.
@@ -38,7 +39,7 @@ impl Scope<'_> {
         match self {
             Self::Source(_) => is_ignored(name.as_bytes()),
             Self::Copy(_) => {
-                let is_ours = [INCOMING, LABEL, KEPT_RULES]
+                let is_ours = [INCOMING, LABEL, KEPT_RULES, TAKEN_OVER]
                     .iter()
                     .any(|ours| name == *ours);
                 name == GIT || is_ours && parent.as_os_str().is_empty()

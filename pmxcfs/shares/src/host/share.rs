@@ -11,7 +11,7 @@ use crate::{
     copy::{LocalCopy, Staged, Version, restricted::RestrictedCopy},
     files::{Digest, Listing},
     records::{Records, Reported},
-    source::{Kind, Source},
+    source::{self, Kind, Source},
 };
 
 #[derive(Clone, Debug)]
@@ -146,6 +146,9 @@ impl LocalShare {
         let files = source.load(&*host.cluster, &self.name)?;
         let rules = files.rules()?;
         copy.create_missing(&rules)?;
+        copy.versions.settle_edits(|good| {
+            Ok(source::history(&*host.cluster, &self.name)?.has_worked(good))
+        })?;
         let staged = copy.versions.stage(&rules, |visit| files.list(visit))?;
         let digest = match source.pointer() {
             Some(pointer) => pointer.digest(),

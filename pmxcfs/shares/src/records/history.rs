@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{last_deploy::LastDeploy, pointer::Pointer};
+use crate::files::Digest;
 
 /// So many entries are kept.
 const ENTRIES_MAX: usize = 500;
@@ -115,6 +116,12 @@ impl History {
             .iter()
             .rev()
             .filter(|entry| entry.result == Outcome::Deployed)
+    }
+
+    /// Whether the last deploy of these files has worked.
+    pub(crate) fn has_worked(&self, files: &Digest) -> bool {
+        let last = self.deploys.iter().rfind(|it| it.deploy.digest() == *files);
+        last.is_some_and(|last| last.result == Outcome::Deployed)
     }
 
     /// The entry of the share's pointer.

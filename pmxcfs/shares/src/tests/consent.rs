@@ -167,6 +167,41 @@ fn failed_deploy_leaves_the_edits_of_the_nodes_that_it_has_not_reached() {
 }
 
 #[test]
+fn failed_deploy_sets_aside_the_edits_that_it_had_taken_over() {
+    // The first node goes back in its turn, in a later one, or after a second deploy has replaced the first.
+    for texts in [&["wrong"][..], &["fails-on-n3"], &["new", "fails-on-n3"]] {
+        let mut nodes = Nodes::deployed();
+        let install = "printf packaged >module; ln -s module link";
+        sh(&nodes.copy(0, "web"), install);
+        for text in texts {
+            let options = nodes.files(text);
+            sh(&options.directory, install);
+            assert_eq!(nodes.reasons(&options), []);
+            nodes.begin(&options);
+            nodes.round(&[0]);
+        }
+        nodes.settle();
+        nodes.assert_all_have("web", "old old");
+        let aside = "cd web/edited/*; ls; cat link";
+        let found = sh(&nodes.hosts[0].disk.state, aside);
+        assert_eq!(found, "link\nmodule\npackaged", "{texts:?}");
+        assert!(!nodes.hosts[1].disk.state.join("web/edited").exists());
+    }
+}
+
+#[test]
+fn file_of_a_deploy_that_has_worked_is_no_edit_any_longer() {
+    let mut nodes = Nodes::deployed();
+    let options = nodes.files("new");
+    for directory in [&nodes.copy(0, "web"), &options.directory] {
+        sh(directory, "printf packaged >module");
+    }
+    nodes.roll_out(&options);
+    nodes.roll_out(&nodes.files("new"));
+    assert!(!nodes.hosts[0].disk.state.join("web/edited").exists());
+}
+
+#[test]
 fn retry_leaves_an_edit_alone_that_was_made_after_it() {
     let mut nodes = Nodes::deployed();
     nodes.with_web(&[0], |web| web.run = Run::Failed);
