@@ -34,7 +34,7 @@ pub const SOCKET: &str = "watch.sock";
 pub const REQUEST_MAX: usize = 64 << 10;
 
 /// A burst ends with a pause of this length.
-const PAUSE: Duration = Duration::from_millis(100);
+pub const PAUSE: Duration = Duration::from_millis(100);
 
 /// A command is not put off for longer.
 const BURST_MAX: Duration = Duration::from_secs(1);
@@ -63,6 +63,15 @@ pub fn connect(runtime_dir: &Path, paths: &[Vec<u8>]) -> Result<(TreeWatch, Vec<
 /// The last event of each path in the next burst of changes, and the second in which the last has arrived. With a
 /// `timeout`, there may be none.
 pub fn burst(watch: &mut TreeWatch, timeout: Option<Duration>) -> (Vec<Event>, u64) {
+    burst_until_pause(watch, timeout, PAUSE)
+}
+
+/// Like [`burst`], which ends with a pause of this length.
+pub fn burst_until_pause(
+    watch: &mut TreeWatch,
+    timeout: Option<Duration>,
+    pause: Duration,
+) -> (Vec<Event>, u64) {
     // A socket takes no timeout of 0.
     let mut events = watch.changes(timeout.map(|it| it.max(Duration::from_millis(1))));
     if events.is_empty() && !watch.is_connected() {
@@ -74,7 +83,7 @@ pub fn burst(watch: &mut TreeWatch, timeout: Option<Duration>) -> (Vec<Event>, u
         second = clock::unix_seconds();
         last.extend(events.drain(..).map(|event| (event.path.clone(), event)));
         if clock::monotonic() < end {
-            events = watch.changes(Some(PAUSE));
+            events = watch.changes(Some(pause));
         }
     }
     (last.into_values().collect(), second)

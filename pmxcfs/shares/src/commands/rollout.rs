@@ -3,18 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
-use pmxcfs_client::watch;
+use pmxcfs_client::watch::{self, TreeWatch};
 use pmxcfs_core::memdb::components;
 
 use crate::{
     host::{Host, knock, survey},
     options::RolloutOptions,
     records::Records,
+    source::Kind,
     turn::{agent::Agent, schedule::Step},
 };
 
 /// How often to look at what sends no events: the members, the quorum and the units.
 const POLL: Duration = Duration::from_secs(3);
+/// A deploy is complete when it appears, so its events are collected only for this long. Each turn would wait for more.
+const MOMENT: Duration = Duration::from_millis(5);
 
 /// Runs the watch of a shared service, until the process is ended.
 ///
@@ -61,6 +64,10 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
         )?;
     }
     agent.start()?;
+    follow(&host, &mut agent, &mut watch)
+}
+
+fn follow(host: &Host, agent: &mut Agent, watch: &mut TreeWatch) -> ! {
     loop {
         let step = agent.step();
         let wait = match step {
@@ -72,9 +79,13 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
                 Duration::ZERO
             }
         };
+        let pause = match agent.share.kind() {
+            Kind::Deployed => MOMENT,
+            Kind::Uncopied | Kind::Copied => watch::PAUSE,
+        };
         let connections = watch.connections();
         let events = loop {
-            let (events, _) = watch::burst(&mut watch, Some(wait));
+            let (events, _) = watch::burst_until_pause(watch, Some(wait), pause);
             let is_quiet =
                 events.is_empty() && watch.is_connected() && watch.connections() == connections;
             // A step asks the daemon a dozen questions, which would add up for many shares.
@@ -82,7 +93,7 @@ pub fn run(options: &RolloutOptions) -> Result<()> {
                 break events;
             }
         };
-        let is_shared = |path: &[u8]| components(path).next() == Some(name.as_bytes());
+        let is_shared = |path: &[u8]| components(path).next() == Some(agent.share.name.as_bytes());
         if events.iter().any(|event| is_shared(&event.path)) {
             agent.note_change();
         }

@@ -34,22 +34,22 @@ pub(crate) fn check_contents(directory: &Path, revision: &Revision) -> Result<()
         .iter()
         .filter(|(_, member)| member.kind == Kind::File)
     {
-        let (data, shown) = (&member.data, below(directory, path));
+        let (data, shown) = (&member.data, || below(directory, path));
         ensure!(
-            !(revision.is_public(path) && has_whole_key(data)),
+            !(has_whole_key(data) && revision.is_public(path)),
             "all users could read the private key in '{}'; run {}, or give it the mode 0600 in {RULES_FILE}",
-            shown.display(),
-            ShellCommand::new("chmod o-r").arg(&shown)
+            shown().display(),
+            ShellCommand::new("chmod o-r").arg(shown())
         );
         ensure!(
             !(data.starts_with(LFS_STUB) && data.len() < LFS_STUB_MAX),
             "'{}' is only a stub of Git LFS; run 'git lfs pull'",
-            shown.display()
+            shown().display()
         );
         ensure!(
             !data.starts_with(GIT_CRYPT),
             "'{}' is encrypted; run 'git-crypt unlock'",
-            shown.display()
+            shown().display()
         );
         // An export of a repository has this file, but no index.
         if path.file_name().is_some_and(|name| name == ".gitmodules") {

@@ -328,10 +328,7 @@ impl Turn<'_> {
                 ..part.report.clone()
             };
             self.service
-                .with_shares(slice::from_ref(&part.share), |service| {
-                    report.has_check = service.has_check()?;
-                    service.describe(&mut report)
-                })?;
+                .with_shares(slice::from_ref(&part.share), |it| it.describe(&mut report))?;
             reports.push(report);
         }
         Ok((evidence, reports))

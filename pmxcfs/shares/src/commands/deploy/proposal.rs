@@ -146,7 +146,7 @@ impl Proposal {
         } = &self.wanted;
         if !service.has_check()? {
             // Nothing would read the staged files, but this node may lack one of their owners.
-            return revision.list(&mut |_, _, _| Ok(())).map(|_| None);
+            return revision.check_owners().map(|()| None);
         }
         let group = Group::of(host, share)?;
         let turn = waiting(&format!("the end of this node's turn for {name}"));

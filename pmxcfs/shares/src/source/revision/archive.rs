@@ -4,7 +4,8 @@
 //! pointer, which more users than root may read. Without the salt, it would let them test guesses of a private file.
 
 use std::{
-    ffi::OsStr,
+    collections::HashMap,
+    ffi::{OsStr, OsString},
     io::{self, Read as _},
     os::unix::ffi::OsStrExt as _,
     path::{Component, Path, PathBuf},
@@ -89,10 +90,11 @@ pub(super) fn unpack(bytes: &[u8]) -> Result<(Revision, Salt)> {
     let salt = salt.and_then(|(_, salt)| Salt::from_str_radix(salt, 16).ok());
     let salt = salt.context("this release does not know its format")?;
 
-    let mut revision = Revision::default();
+    // Looking each path up in the revision would take longer than all else.
+    let (mut members, mut kinds) = (Vec::new(), Kinds::new());
     for entry in entries {
         let mut entry = entry?;
-        let path = place(&revision, &entry.path()?)?;
+        let path = place(&kinds, &entry.path()?)?;
         let (kind, mut data) = match (entry.header().entry_type(), entry.link_name_bytes()) {
             (EntryType::Directory, _) => (Kind::Directory, Vec::new()),
             (EntryType::Regular, _) => (Kind::File, Vec::new()),
@@ -100,6 +102,7 @@ pub(super) fn unpack(bytes: &[u8]) -> Result<(Revision, Salt)> {
             _ => bail!("'{}' is no file, directory or link", path.display()),
         };
         if kind == Kind::File {
+            data.reserve_exact(bytes.len().min(entry.size().try_into()?));
             entry.read_to_end(&mut data)?;
         }
         let header = entry.header();
@@ -110,14 +113,18 @@ pub(super) fn unpack(bytes: &[u8]) -> Result<(Revision, Salt)> {
             group: header.groupname()?.unwrap_or_default().to_owned(),
             data,
         };
-        revision.0.insert(path, member);
+        kinds.insert(path.clone().into(), kind);
+        members.push((path, member));
     }
-    ensure!(is_directory(&revision, "".as_ref()), "it has no directory");
-    Ok((revision, salt))
+    ensure!(is_directory(&kinds, "".as_ref()), "it has no directory");
+    Ok((Revision(members.into_iter().collect()), salt))
 }
 
+/// Those of the members so far, by path.
+type Kinds = HashMap<OsString, Kind>;
+
 /// The path of the next member. Fails unless that is new, and in a directory of the earlier ones.
-fn place(earlier: &Revision, stored: &Path) -> Result<PathBuf> {
+fn place(earlier: &Kinds, stored: &Path) -> Result<PathBuf> {
     let path = PathBuf::from_iter(
         stored
             .components()
@@ -129,18 +136,15 @@ fn place(earlier: &Revision, stored: &Path) -> Result<PathBuf> {
             && path
                 .parent()
                 .is_none_or(|parent| is_directory(earlier, parent))
-            && !earlier.0.contains_key(&path),
+            && !earlier.contains_key(path.as_os_str()),
         "'{}' has no place in a copy",
         stored.display()
     );
     Ok(path)
 }
 
-fn is_directory(revision: &Revision, path: &Path) -> bool {
-    revision
-        .0
-        .get(path)
-        .is_some_and(|member| member.kind == Kind::Directory)
+fn is_directory(kinds: &Kinds, path: &Path) -> bool {
+    kinds.get(path.as_os_str()) == Some(&Kind::Directory)
 }
 
 #[cfg(test)]

@@ -79,19 +79,31 @@ impl Revision {
         has(path, 0o004) && path.ancestors().skip(1).all(|above| has(above, 0o001))
     }
 
+    /// Fails if this host lacks a user or a group.
+    pub(crate) fn check_owners(&self) -> Result<()> {
+        let mut owners = Owners::default();
+        for (path, member) in &self.0 {
+            member.access(&mut owners).with_context(|| uncopied(path))?;
+        }
+        Ok(())
+    }
+
     /// Lists the members as a copy on this host will have them. Fails if the host lacks a user or a group.
     pub(crate) fn list(&self, visit: Visit<'_>) -> Result<Listing> {
         let (mut entries, mut owners) = (Vec::new(), Owners::default());
         for (path, member) in &self.0 {
             let content = member.content();
-            let access = member.access(&mut owners);
-            let access = access.with_context(|| format!("cannot copy '{}'", path.display()))?;
+            let access = member.access(&mut owners).with_context(|| uncopied(path))?;
             let entry = Entry { content, access };
             visit(path, &entry, &member.data)?;
             entries.push((path.clone(), entry));
         }
         Ok(Listing(entries.into_iter().collect()))
     }
+}
+
+fn uncopied(path: &Path) -> String {
+    format!("cannot copy '{}'", path.display())
 }
 
 /// A mode with its owner and group, as people and other nodes get it.

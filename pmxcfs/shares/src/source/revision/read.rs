@@ -70,13 +70,14 @@ pub(crate) fn read(path: &Path, rules: &Rules) -> Result<Revision> {
             .then(|| (found.st_uid, own_group().unwrap_or(found.st_gid))),
         size: 0,
     };
-    let mut revision = Revision::default();
+    let mut members = Vec::new();
     walk(&top, Scope::Source(rules), |path, found| {
         let member = reader.member(path, found);
         let member = member.with_context(|| format!("cannot take '{}'", top.shown(path).display()));
-        revision.0.insert(path.to_owned(), member?);
+        members.push((path.to_owned(), member?));
         Ok(())
     })?;
+    let mut revision = Revision(members.into_iter().collect());
     // The nodes must get the very rules that were applied here.
     if let Some(text) = rules.text().filter(|text| !text.is_empty()) {
         let file = revision
