@@ -232,6 +232,7 @@ fn backup_brings_a_deploy_back_with_its_revision() {
     nodes.assert_copies(&saved);
 
     let version = nodes.last_version();
+    let hash = nodes.sh(1, "grep -oE '[0-9a-f]{64}' /etc/pve/app");
     nodes.sh(2, "pmxcfs deploys get app /root/app; echo hunter2 >/root/app/new; pmxcfs deploy app /root/app");
     assert_eq!(
         nodes.sh(3, "pmxcfs deploys diff app"),
@@ -248,7 +249,7 @@ fn backup_brings_a_deploy_back_with_its_revision() {
     // No command brings a pointer back without its revision, and none forgets only the pointer.
     nodes.sh(1, "pmxcfs deploy --force app /root/app");
     let revisions = "/etc/pve/priv/pmxcfs-revisions/app+chunks";
-    nodes.sh(1, &format!("cd {revisions}; ls | grep -vFf <(grep -oE '[0-9a-f]{{64}}' /etc/pve/app) | grep index$ | xargs rm"));
+    nodes.sh(1, &format!("rm {revisions}/{}.index", hash.trim()));
     let said = nodes.sh(1, &format!("! pmxcfs history restore app {version}"));
     assert_contains(&said, "are no longer stored");
     nodes.sh(1, &format!("grep -rq hunter2 {revisions}"));
