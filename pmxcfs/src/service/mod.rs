@@ -32,7 +32,9 @@ mod request;
 mod serve;
 mod statistics;
 
+#[cfg(feature = "testing")]
 pub(crate) use answer::{Answers, Caller};
+#[cfg(feature = "testing")]
 pub(crate) use pieces::{Pieces, Recipient};
 pub(crate) use serve::Listening;
 pub(crate) use serve::{Options, SHARED_MEMORY, Service};

@@ -62,6 +62,7 @@ pub(crate) struct Access {
 
 impl Access {
     /// Without rules, until [`Self::follow`] finds some.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn new(gid: u32) -> Arc<Self> {
         Self::with(gid, Box::new(find_group), Arc::default())
     }
