@@ -36,7 +36,7 @@ assert(!visited.join().includes(secret), `${visited}`);
 for (const [view, sign] of [
   ['Add a node', 'Create token'],
   ['Files', 'corosync.conf'],
-  ['Services', '/etc/nginx/cluster'],
+  ['Services', option === '--remote' ? /^\/etc\/nginx$/ : '/etc/nginx/cluster'],
   ['Overview', 'passed'],
 ]) {
   await page.getByRole('link', { name: view, exact: true }).click();
