@@ -36,6 +36,7 @@
 //! group ignores malformed content.
 
 mod claims;
+mod delivery;
 mod interface;
 mod queue;
 mod state_timer;
@@ -43,7 +44,7 @@ mod state_timer;
 mod tests;
 mod verification;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
@@ -363,29 +364,6 @@ impl<A: App> Dfsm<A> {
         }
     }
 
-    fn handle_normal(&mut self, now: u64, message: Waiting) {
-        if self.mode == Mode::Synced {
-            self.deliver(now, message);
-            return;
-        }
-        let Some(member) = self.members.iter().find(|member| member.id == message.from) else {
-            return self.leave(format!(
-                "message from {}, which is not a member",
-                message.from
-            ));
-        };
-        if self.queued() >= QUEUE_LIMIT {
-            return self.leave(format!(
-                "more than {QUEUE_LIMIT} messages wait for synchronization"
-            ));
-        }
-        if self.mode == Mode::Update && member.synced {
-            self.sync_queue.push_back(message);
-        } else {
-            self.queue.insert(message);
-        }
-    }
-
     fn handle_state_message(&mut self, now: u64, from: MemberId, message: Message) {
         let mode = self.mode;
         match (mode, message) {
@@ -558,74 +536,6 @@ impl<A: App> Dfsm<A> {
         self.mode = Mode::Synced;
         self.synced_since = now;
         self.state_timer.synced();
-    }
-
-    /// Processes queued messages: delivers those of synced members or moves them to the sync queue;
-    /// drops those of members that left.
-    fn empty_queue(&mut self, now: u64) {
-        let flags: BTreeMap<MemberId, bool> = self
-            .members
-            .iter()
-            .map(|member| (member.id, member.synced))
-            .collect();
-        let mut kept = Vec::new();
-        let mut waiting = self.queue.take().into_iter();
-        for message in waiting.by_ref() {
-            match (flags.get(&message.from), self.mode) {
-                (None, _) => {
-                    let text = format!("dropped a waiting message of {}: it left", message.from);
-                    self.actions.push_back(Action::Log(text));
-                }
-                (Some(false), _) => kept.push(message),
-                (Some(true), Mode::Update) => self.sync_queue.push_back(message),
-                (Some(true), _) => {
-                    if !self.deliver(now, message) {
-                        return;
-                    }
-                }
-            }
-        }
-        self.queue.keep(kept);
-    }
-
-    /// Returns false if the process must leave.
-    fn deliver(&mut self, now: u64, message: Waiting) -> bool {
-        let Waiting {
-            from,
-            count,
-            subtype,
-            time,
-            payload,
-            raw,
-        } = message;
-        self.app.announce(&raw);
-        let own = (from == self.own).then_some(count);
-        let delivery = self.app.deliver(now, from, own, (subtype, time, payload));
-        if own.is_some() {
-            self.actions.push_back(Action::Answer {
-                count,
-                result: delivery.result,
-            });
-        }
-        if !delivery.ok {
-            self.leave(format!(
-                "message number {subtype} from {from} could not be applied"
-            ));
-        }
-        delivery.ok
-    }
-
-    fn resend_queue(&mut self) -> bool {
-        for message in self.queue.take() {
-            if message.from == self.own {
-                self.resent_at = self.count;
-                self.actions.push_back(Action::Send {
-                    message: message.raw,
-                    or_leave: true,
-                });
-            }
-        }
-        !self.mode.is_error()
     }
 
     fn send_normals(&mut self, now: u64, messages: Vec<(u16, Bytes)>) {
