@@ -13,7 +13,7 @@ use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::EventFd;
 use pmxcfs_client::clock;
 use pmxcfs_core::{
-    dfsm::{Dfsm, Mode},
+    dfsm::{Mode, Replicated},
     memdb::Tree,
     status::{LogRequest, Outgoing, SetError, Status, VersionCounters},
     wire::{DecodeError, MemberId},
@@ -25,7 +25,7 @@ use crate::rrd::Samples;
 /// The status of this node and, in a cluster, of the others.
 #[derive(Debug)]
 pub(crate) struct StatusService {
-    dfsm: Mutex<Dfsm<Status>>,
+    dfsm: Mutex<Replicated<Status>>,
     /// Wakes the cluster thread, which sends; set in cluster mode.
     wake: OnceLock<Arc<EventFd>>,
     quorate: AtomicBool,
@@ -39,14 +39,14 @@ impl StatusService {
     pub(crate) fn new(start: u32, own: MemberId, node_name: &str, address: Option<&str>) -> Self {
         let status = Status::new(start, own, node_name, address);
         Self {
-            dfsm: Mutex::new(Dfsm::new(status, own)),
+            dfsm: Mutex::new(Replicated::new(status, own)),
             wake: OnceLock::new(),
             quorate: AtomicBool::new(false),
             unsent: Mutex::default(),
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Dfsm<Status>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Replicated<Status>> {
         self.dfsm.lock().unpoisoned()
     }
 
@@ -132,7 +132,7 @@ impl StatusService {
     }
 
     /// Leaves a message to the cluster thread: no client waits here for Corosync.
-    fn send(&self, dfsm: &Dfsm<Status>, message: Outgoing) {
+    fn send(&self, dfsm: &Replicated<Status>, message: Outgoing) {
         // The next synchronization sends what is not sent now.
         let Some(wake) = self.wake.get().filter(|_| dfsm.mode() == Mode::Synced) else {
             return;

@@ -10,7 +10,7 @@ use pmxcfs::{
         commit::{Now, Request},
         guard,
     },
-    dfsm::{Action, Dfsm, Mode},
+    dfsm::{Action, Mode, Replicated},
     memdb::{Op, Tree},
     wire::MemberId,
 };
@@ -25,7 +25,7 @@ const REJOIN_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Legacy {
-    pub(crate) dfsm: Dfsm<Replica>,
+    pub(crate) dfsm: Replicated<Replica>,
     /// `None` while it is in the group.
     joins_at: Option<Instant>,
     /// What its client has asked for since the last turn.
@@ -37,7 +37,7 @@ pub(crate) struct Legacy {
 impl Legacy {
     pub(crate) fn new(now: Now, tree: Tree, member: MemberId) -> Self {
         Self {
-            dfsm: Dfsm::new(Replica::new(tree, now.steady), member),
+            dfsm: Replicated::new(Replica::new(tree, now.steady), member),
             joins_at: Some(now.at),
             request: None,
             awaited: None,

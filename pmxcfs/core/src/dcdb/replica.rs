@@ -274,6 +274,7 @@ impl Replica {
         Ok(Evaluation {
             synced,
             updates,
+            updater: None,
             messages: Vec::new(),
         })
     }
@@ -437,7 +438,10 @@ fn leader_of(indices: &[MemdbIndex]) -> usize {
 
 impl App for Replica {
     const PROTOCOL: u32 = 1;
-    const VERIFIES: bool = true;
+
+    fn verifies(&self) -> bool {
+        true
+    }
 
     fn membership(&mut self, members: &[MemberId], lowest: bool) {
         self.round = None;

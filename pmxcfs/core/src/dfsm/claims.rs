@@ -21,15 +21,15 @@ use crate::wire::{
 /// The last step of a synchronization: the leader sends its updates.
 pub(crate) const UPDATE_STEP: u8 = 3;
 
-impl<A: App> Dfsm<A> {
+impl Dfsm {
     /// Creates a message for [`App::note`].
-    pub(crate) fn make_note(note: Bytes) -> Bytes {
-        Aside::Note(note).into_message().encode(A::PROTOCOL)
+    pub(crate) fn make_note(protocol: u32, note: Bytes) -> Bytes {
+        Aside::Note(note).into_message().encode(protocol)
     }
 
     /// Whether a message opens a synchronization, and is sent again for the next.
-    pub(crate) fn is_opening(message: &Bytes) -> bool {
-        let Ok(message) = Message::decode(A::PROTOCOL, message.clone()) else {
+    pub(crate) fn is_opening(protocol: u32, message: &Bytes) -> bool {
+        let Ok(message) = Message::decode(protocol, message.clone()) else {
             return false;
         };
         match Aside::of(&message) {
@@ -44,9 +44,9 @@ impl<A: App> Dfsm<A> {
     /// The members have changed again before the shell has taken these messages.
     pub(super) fn drop_openings(&mut self) {
         if self.has_claimed {
-            self.actions.retain(
-                |it| !matches!(it, Action::Send { message, .. } if Self::is_opening(message)),
-            );
+            let is_opening = |message: &Bytes| Self::is_opening(self.protocol, message);
+            self.actions
+                .retain(|it| !matches!(it, Action::Send { message, .. } if is_opening(message)));
         }
     }
 
@@ -80,7 +80,7 @@ impl<A: App> Dfsm<A> {
     /// Continues a synchronization that waits only for members on these nodes, as if their states were empty.
     ///
     /// Each member decides that by itself, so it is only for a group whose members need not evaluate the same states.
-    pub fn do_without(&mut self, now: u64, nodes: &[u32]) {
+    pub fn do_without(&mut self, app: &mut impl App, now: u64, nodes: &[u32]) {
         let is_left_out = |member: &MemberId| nodes.contains(&member.node);
         let (step, awaited) = self.awaited();
         if self.mode != Mode::StartSync || !awaited.iter().all(is_left_out) {
@@ -91,7 +91,7 @@ impl<A: App> Dfsm<A> {
             for member in members.filter(|member| awaited.contains(&member.id)) {
                 member.state = Some(Bytes::new());
             }
-            self.continue_round(now);
+            self.continue_round(app, now);
         } else if self.members().find(|member| !is_left_out(member)) == Some(self.own) {
             self.state_timer.started();
             self.synchronize_again(now);
@@ -118,18 +118,24 @@ impl<A: App> Dfsm<A> {
     pub(crate) fn updater_of(&self, id: MemberId) -> Option<MemberId> {
         let waits = self.members.iter().any(|it| it.id == id && !it.synced);
         let leader = self.members.iter().find(|it| it.synced && waits)?;
-        self.app.updater().or(Some(leader.id))
+        self.updater.or(Some(leader.id))
     }
 
-    pub(super) fn handle_aside(&mut self, now: u64, from: MemberId, aside: Aside) {
+    pub(super) fn handle_aside(
+        &mut self,
+        app: &mut impl App,
+        now: u64,
+        from: MemberId,
+        aside: Aside,
+    ) {
         match aside {
-            Aside::Note(note) => self.app.note(from, note),
+            Aside::Note(note) => app.note(from, note),
             Aside::Claim(epoch, claim) if epoch == self.epoch && self.owes_state => {
                 if let Some(member) = self.members.iter_mut().find(|member| member.id == from) {
                     member.claim = Some(claim);
                     self.state_timer.extend(now);
                 }
-                self.continue_round(now);
+                self.continue_round(app, now);
             }
             Aside::Claim(..) => {}
         }
@@ -146,7 +152,7 @@ impl<A: App> Dfsm<A> {
         Epoch::new(self.epoch_counter, seconds(now), self.own)
     }
 
-    pub(super) fn state_if_opened(&mut self, now: u64) {
+    pub(super) fn state_if_opened(&mut self, app: &mut impl App, now: u64) {
         let has_opened = |it: &Member| it.claim.is_some() || it.state.is_some();
         if !self.owes_state || self.mode != Mode::StartSync || !self.members.iter().all(has_opened)
         {
@@ -163,12 +169,12 @@ impl<A: App> Dfsm<A> {
             return;
         };
         self.owes_state = false;
-        let blob = match self.app.state_among(now, &openings, own) {
+        let blob = match app.state_among(now, &openings, own) {
             Ok(Some(blob)) => blob,
             Ok(None) => return self.sit_out(now),
             Err(Violation(reason)) => return self.leave(reason),
         };
-        let digests = self.app.state_digests(&openings).unwrap_or_default();
+        let digests = app.state_digests(&openings).unwrap_or_default();
         for (at, (member, digest)) in self.members.iter_mut().zip(&digests).enumerate() {
             member.twin = digests
                 .iter()
@@ -177,7 +183,7 @@ impl<A: App> Dfsm<A> {
         }
         if self.members.iter().skip(1).all(|it| it.twin == Some(0)) {
             let states = Vec::from_iter(self.members().map(|id| (id, blob.clone())));
-            self.evaluate(now, &states);
+            self.evaluate(app, now, &states);
         } else if self.members.get(own).is_some_and(|it| it.twin.is_none()) {
             self.send_state(now, blob);
         }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use super::{Action, App, Dfsm, Mode, QUEUE_LIMIT, queue::Waiting};
 use crate::wire::MemberId;
 
-impl<A: App> Dfsm<A> {
-    pub(super) fn handle_normal(&mut self, now: u64, message: Waiting) {
+impl Dfsm {
+    pub(super) fn handle_normal(&mut self, app: &mut impl App, now: u64, message: Waiting) {
         if self.mode == Mode::Synced {
-            self.deliver(now, message);
+            self.deliver(app, now, message);
             return;
         }
         let Some(member) = self.members.iter().find(|member| member.id == message.from) else {
@@ -32,7 +32,7 @@ impl<A: App> Dfsm<A> {
 
     /// Processes queued messages: delivers those of synced members or moves them to the sync queue;
     /// drops those of members that left.
-    pub(super) fn empty_queue(&mut self, now: u64) {
+    pub(super) fn empty_queue(&mut self, app: &mut impl App, now: u64) {
         let flags: BTreeMap<MemberId, bool> = self
             .members
             .iter()
@@ -49,7 +49,7 @@ impl<A: App> Dfsm<A> {
                 (Some(false), _) => kept.push(message),
                 (Some(true), Mode::Update) => self.sync_queue.push_back(message),
                 (Some(true), _) => {
-                    if !self.deliver(now, message) {
+                    if !self.deliver(app, now, message) {
                         return;
                     }
                 }
@@ -59,7 +59,7 @@ impl<A: App> Dfsm<A> {
     }
 
     /// Returns false if the process must leave.
-    pub(super) fn deliver(&mut self, now: u64, message: Waiting) -> bool {
+    pub(super) fn deliver(&mut self, app: &mut impl App, now: u64, message: Waiting) -> bool {
         let Waiting {
             from,
             count,
@@ -68,9 +68,9 @@ impl<A: App> Dfsm<A> {
             payload,
             raw,
         } = message;
-        self.app.announce(&raw);
+        app.announce(&raw);
         let own = (from == self.own).then_some(count);
-        let delivery = self.app.deliver(now, from, own, (subtype, time, payload));
+        let delivery = app.deliver(now, from, own, (subtype, time, payload));
         if own.is_some() {
             self.actions.push_back(Action::Answer {
                 count,

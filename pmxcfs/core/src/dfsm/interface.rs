@@ -51,6 +51,8 @@ pub struct Evaluation {
     pub synced: Vec<bool>,
     /// Updates to send, if this process leads; `None` if it does not.
     pub updates: Option<Vec<Bytes>>,
+    /// The member that sends the updates, if that may be another than the leader.
+    pub updater: Option<MemberId>,
     /// Normal messages to send, as subtype and payload.
     pub messages: Vec<(u16, Bytes)>,
 }
@@ -72,8 +74,11 @@ pub enum Opening {
 pub trait App {
     /// Protocol version in the headers of this group.
     const PROTOCOL: u32;
+
     /// Whether members periodically compare checksums of their states.
-    const VERIFIES: bool = false;
+    fn verifies(&self) -> bool {
+        false
+    }
 
     /// The membership changed. Called for each change, before anything else. `lowest`: whether this
     /// process is now on the lowest node of the group.
@@ -106,11 +111,6 @@ pub trait App {
     /// equal states share. Only the first member with each digest then sends its state, and none if all are equal. All
     /// members must return the same.
     fn state_digests(&self, _openings: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
-        None
-    }
-
-    /// The member that sends the updates after the last evaluation, if that may be another than the leader.
-    fn updater(&self) -> Option<MemberId> {
         None
     }
 
@@ -160,7 +160,7 @@ pub trait App {
         Vec::new()
     }
 
-    /// Checksum of the whole state; only used if [`Self::VERIFIES`] is set.
+    /// Checksum of the whole state; only used if the group [verifies](Self::verifies) its states.
     fn checksum(&mut self) -> Digest {
         Digest::default()
     }

@@ -39,6 +39,7 @@ mod claims;
 mod delivery;
 mod interface;
 mod queue;
+mod replicated;
 mod state_timer;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ use bytes::Bytes;
 
 pub(crate) use self::claims::UPDATE_STEP;
 pub use self::interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation};
+pub use self::replicated::Replicated;
 use self::{
     queue::{MessageQueue, Waiting},
     state_timer::{StateTimer, Verdict},
@@ -83,10 +85,11 @@ struct Member {
     twin: Option<usize>,
 }
 
-/// The state machine of one member of a group, with its application `A`.
+/// The state machine of one member of a group. It does not own its [`App`]: each input that may call that borrows it.
 #[derive(Clone, Debug)]
-pub struct Dfsm<A> {
-    app: A,
+pub struct Dfsm {
+    /// See [`App::PROTOCOL`].
+    protocol: u32,
     own: MemberId,
     mode: Mode,
     /// Sorted by node, then process.
@@ -104,6 +107,8 @@ pub struct Dfsm<A> {
     queue: MessageQueue,
     sync_queue: VecDeque<Waiting>,
     updates: Vec<Bytes>,
+    /// See [`Evaluation::updater`].
+    updater: Option<MemberId>,
     verification: Verification,
     verify_counter: u64,
     next_verify: Option<u64>,
@@ -115,12 +120,12 @@ pub struct Dfsm<A> {
     actions: VecDeque<Action>,
 }
 
-impl<A: App> Dfsm<A> {
+impl Dfsm {
     /// A process that has not yet joined. All times are seconds of one clock, which need not start
     /// in 1970.
-    pub fn new(app: A, own: MemberId) -> Self {
+    pub fn new(protocol: u32, own: MemberId) -> Self {
         Self {
-            app,
+            protocol,
             own,
             mode: Mode::Start,
             members: Vec::new(),
@@ -134,6 +139,7 @@ impl<A: App> Dfsm<A> {
             queue: MessageQueue::default(),
             sync_queue: VecDeque::new(),
             updates: Vec::new(),
+            updater: None,
             verification: Verification::default(),
             verify_counter: first_verification(own),
             next_verify: None,
@@ -142,16 +148,6 @@ impl<A: App> Dfsm<A> {
             state_timer: StateTimer::default(),
             actions: VecDeque::new(),
         }
-    }
-
-    /// The group-specific part.
-    pub fn app(&self) -> &A {
-        &self.app
-    }
-
-    /// The group-specific part.
-    pub fn app_mut(&mut self) -> &mut A {
-        &mut self.app
     }
 
     /// This process.
@@ -207,7 +203,7 @@ impl<A: App> Dfsm<A> {
             count: self.count,
             payload,
         };
-        (self.count, message.encode(A::PROTOCOL))
+        (self.count, message.encode(self.protocol))
     }
 
     /// Whether the message with this sequence number arrives after all earlier ones of this process. One
@@ -236,7 +232,13 @@ impl<A: App> Dfsm<A> {
     }
 
     /// The membership changed. `joined`: whether there are new members.
-    pub fn handle_membership(&mut self, now: u64, members: &[MemberId], joined: bool) {
+    pub fn handle_membership(
+        &mut self,
+        app: &mut impl App,
+        now: u64,
+        members: &[MemberId],
+        joined: bool,
+    ) {
         self.epoch = self.next_epoch(now);
         self.verification = Verification {
             id: self.verify_counter,
@@ -269,10 +271,10 @@ impl<A: App> Dfsm<A> {
             return;
         }
         let lowest = self.is_lowest();
-        self.app.membership(&sorted, lowest);
+        app.membership(&sorted, lowest);
         if sorted.len() == 1 {
             self.set_synced_flags();
-            self.enter_synced(now);
+            self.enter_synced(app, now);
             return;
         }
         if joined && !self.resend_queue() {
@@ -286,14 +288,14 @@ impl<A: App> Dfsm<A> {
     }
 
     /// Handles a message of the group.
-    pub fn handle_message(&mut self, now: u64, from: MemberId, bytes: &Bytes) {
+    pub fn handle_message(&mut self, app: &mut impl App, now: u64, from: MemberId, bytes: &Bytes) {
         if self.mode.is_error() {
             return;
         }
         if self.epoch_counter == 0 {
             return self.leave("a message came before any membership".into());
         }
-        let message = match Message::decode(A::PROTOCOL, bytes.clone()) {
+        let message = match Message::decode(self.protocol, bytes.clone()) {
             Ok(message) => message,
             Err(DecodeError::OlderVersion { theirs, .. }) => {
                 let text = format!("ignored a message of protocol version {theirs} from {from}");
@@ -320,26 +322,26 @@ impl<A: App> Dfsm<A> {
                     payload,
                     raw,
                 };
-                return self.handle_normal(now, waiting);
+                return self.handle_normal(app, now, waiting);
             }
             message => message,
         };
         if let Some(aside) = Aside::of(&message) {
-            return self.handle_aside(now, from, aside);
+            return self.handle_aside(app, now, from, aside);
         }
         let is_start = matches!(message, Message::SyncStart { .. });
         if !is_start && message.epoch() != Some(self.epoch) {
             return;
         }
-        self.handle_state_message(now, from, message);
+        self.handle_state_message(app, now, from, message);
     }
 
     /// Must be called at least every few seconds.
-    pub fn handle_tick(&mut self, now: u64) {
+    pub fn handle_tick(&mut self, app: &mut impl App, now: u64) {
         if self.mode == Mode::StartSync {
             self.wait_for_states(now);
         }
-        if A::VERIFIES {
+        if app.verifies() {
             self.request_verification(now);
         }
     }
@@ -364,17 +366,23 @@ impl<A: App> Dfsm<A> {
         }
     }
 
-    fn handle_state_message(&mut self, now: u64, from: MemberId, message: Message) {
+    fn handle_state_message(
+        &mut self,
+        app: &mut impl App,
+        now: u64,
+        from: MemberId,
+        message: Message,
+    ) {
         let mode = self.mode;
         match (mode, message) {
             (Mode::StartSync, Message::SyncStart { epoch, .. }) => {
-                self.start_round(now, from, epoch);
+                self.start_round(app, now, from, epoch);
             }
             // Corosync may leave out that a member went away and came back. The others saw it and wait
             // for all states. A C daemon ignores this, and they wait until the next change.
             (Mode::Synced, Message::SyncStart { epoch, .. }) if self.members.len() > 1 => {
                 self.await_round(now);
-                self.start_round(now, from, epoch);
+                self.start_round(app, now, from, epoch);
             }
             // Checksum messages only make sense when all are in sync. Proxmox VE's pmxcfs leaves
             // the group here.
@@ -389,19 +397,23 @@ impl<A: App> Dfsm<A> {
                 | Message::Update { .. }
                 | Message::Unknown { .. },
             ) => {}
-            (Mode::StartSync, Message::State { blob, .. }) => self.collect_state(now, from, blob),
+            (Mode::StartSync, Message::State { blob, .. }) => {
+                self.collect_state(app, now, from, blob)
+            }
             (Mode::Update, Message::Update { payload, .. }) => {
                 if self.updates.len() >= UPDATE_LIMIT {
                     return self.leave("the leader sends more entries than a tree may have".into());
                 }
                 self.updates.push(payload);
             }
-            (Mode::Update, Message::UpdateComplete { .. }) => self.finish_update(now),
+            (Mode::Update, Message::UpdateComplete { .. }) => self.finish_update(app, now),
             (Mode::Synced, Message::UpdateComplete { .. }) => {
                 self.set_synced_flags();
-                self.empty_queue(now);
+                self.empty_queue(app, now);
             }
-            (Mode::Synced, Message::VerifyRequest { id, .. }) => self.verify_request(now, from, id),
+            (Mode::Synced, Message::VerifyRequest { id, .. }) => {
+                self.verify_request(app, now, from, id)
+            }
             (Mode::Synced, Message::Verify { id, checksum, .. }) => self.verify(id, &checksum),
             (_, message) => {
                 let kind = message.kind();
@@ -410,7 +422,7 @@ impl<A: App> Dfsm<A> {
         }
     }
 
-    fn start_round(&mut self, now: u64, from: MemberId, epoch: Epoch) {
+    fn start_round(&mut self, app: &mut impl App, now: u64, from: MemberId, epoch: Epoch) {
         if self
             .members
             .first()
@@ -423,11 +435,11 @@ impl<A: App> Dfsm<A> {
         self.epoch = epoch;
         self.state_timer.started();
         self.drop_round();
-        if let Some(claim) = self.app.claim(now) {
+        if let Some(claim) = app.claim(now) {
             (self.owes_state, self.has_claimed) = (true, true);
             return self.send(&Aside::Claim(epoch, claim).into_message(), true);
         }
-        let blob = self.app.state(now);
+        let blob = app.state(now);
         self.send_state(now, blob);
     }
 
@@ -436,7 +448,7 @@ impl<A: App> Dfsm<A> {
         self.send(&Message::State { time, epoch, blob }, true);
     }
 
-    fn collect_state(&mut self, now: u64, from: MemberId, blob: Bytes) {
+    fn collect_state(&mut self, app: &mut impl App, now: u64, from: MemberId, blob: Bytes) {
         if blob.is_empty() {
             return;
         }
@@ -447,12 +459,12 @@ impl<A: App> Dfsm<A> {
             return self.leave(format!("second state from {from} in one round"));
         }
         self.state_timer.extend(now);
-        self.continue_round(now);
+        self.continue_round(app, now);
     }
 
     /// Sends this member's state, and evaluates all, as far as the claims and states so far allow.
-    fn continue_round(&mut self, now: u64) {
-        self.state_if_opened(now);
+    fn continue_round(&mut self, app: &mut impl App, now: u64) {
+        self.state_if_opened(app, now);
         let collected = |member: &Member| {
             let sender = member
                 .twin
@@ -461,22 +473,23 @@ impl<A: App> Dfsm<A> {
         };
         let states: Option<Vec<_>> = self.members.iter().map(collected).collect();
         if let Some(states) = states.filter(|_| self.mode == Mode::StartSync) {
-            self.evaluate(now, &states);
+            self.evaluate(app, now, &states);
         }
     }
 
-    fn evaluate(&mut self, now: u64, states: &[(MemberId, Bytes)]) {
+    fn evaluate(&mut self, app: &mut impl App, now: u64, states: &[(MemberId, Bytes)]) {
         let Some(own) = states.iter().position(|(id, _)| *id == self.own) else {
             return self.leave("this process is not in its own member list".into());
         };
-        let evaluation = match self.app.evaluate(now, states, own) {
+        let evaluation = match app.evaluate(now, states, own) {
             Ok(evaluation) => evaluation,
             Err(Violation(reason)) => return self.leave(reason),
         };
         for (member, synced) in self.members.iter_mut().zip(&evaluation.synced) {
             member.synced = *synced;
         }
-        if self.app.drops_waiting() {
+        self.updater = evaluation.updater;
+        if app.drops_waiting() {
             self.queue.clear();
         }
         if let Some(updates) = evaluation.updates {
@@ -500,36 +513,36 @@ impl<A: App> Dfsm<A> {
         self.send_normals(now, evaluation.messages);
         if evaluation.synced.get(own) == Some(&true) {
             self.drop_states();
-            self.enter_synced(now);
+            self.enter_synced(app, now);
         } else {
             self.mode = Mode::Update;
-            self.empty_queue(now);
+            self.empty_queue(app, now);
         }
     }
 
-    fn finish_update(&mut self, now: u64) {
+    fn finish_update(&mut self, app: &mut impl App, now: u64) {
         let updates = std::mem::take(&mut self.updates);
-        if let Err(Violation(reason)) = self.app.commit(now, updates) {
+        if let Err(Violation(reason)) = app.commit(now, updates) {
             return self.leave(reason);
         }
         self.set_synced_flags();
         self.drop_states();
         self.set_synced(now);
-        let messages = self.app.synced(now);
+        let messages = app.synced(now);
         self.send_normals(now, messages);
         while let Some(message) = self.sync_queue.pop_front() {
-            if !self.deliver(now, message) {
+            if !self.deliver(app, now, message) {
                 return;
             }
         }
-        self.empty_queue(now);
+        self.empty_queue(app, now);
     }
 
-    fn enter_synced(&mut self, now: u64) {
+    fn enter_synced(&mut self, app: &mut impl App, now: u64) {
         self.set_synced(now);
-        let messages = self.app.synced(now);
+        let messages = app.synced(now);
         self.send_normals(now, messages);
-        self.empty_queue(now);
+        self.empty_queue(app, now);
     }
 
     fn set_synced(&mut self, now: u64) {
@@ -549,7 +562,7 @@ impl<A: App> Dfsm<A> {
     }
 
     fn send(&mut self, message: &Message, or_leave: bool) {
-        let message = message.encode(A::PROTOCOL);
+        let message = message.encode(self.protocol);
         self.actions.push_back(Action::Send { message, or_leave });
     }
 

@@ -59,7 +59,7 @@ fn tree_from(table: &str) -> Tree {
     Tree::load(root.unwrap(), rows).unwrap().0
 }
 
-fn sent(dfsm: &mut Dfsm<Replica>) -> Vec<Bytes> {
+fn sent(dfsm: &mut Replicated<Replica>) -> Vec<Bytes> {
     let mut sent = Vec::new();
     while let Some(action) = dfsm.poll_action() {
         if let Action::Send { message, .. } = action {
@@ -73,7 +73,7 @@ fn sent(dfsm: &mut Dfsm<Replica>) -> Vec<Bytes> {
 const JOINED: u64 = 1_795_298_770;
 
 /// Replays the events of that trace. Returns what the node sends, and what the leader sent then.
-fn replay_join(dfsm: &mut Dfsm<Replica>) -> (Vec<Bytes>, Vec<Bytes>) {
+fn replay_join(dfsm: &mut Replicated<Replica>) -> (Vec<Bytes>, Vec<Bytes>) {
     let (mut got, mut captured) = (Vec::new(), Vec::new());
     for line in vectors::text("trace-join-older.trace").lines() {
         let words: Vec<_> = line.split_ascii_whitespace().collect();
@@ -94,7 +94,7 @@ fn replay_join(dfsm: &mut Dfsm<Replica>) -> (Vec<Bytes>, Vec<Bytes>) {
 #[test]
 fn digests_of_captured_trees_match() {
     let replica = Replica::new(tree_from("memdb-index-entries.tsv"), 0);
-    let mut dfsm = Dfsm::new(replica, N1);
+    let mut dfsm = Replicated::new(replica, N1);
     assert_eq!(dfsm.app_mut().state(0), vectors::bin("memdb-index.bin"));
 
     let verify = vectors::message("dcdb-verify.hex");
@@ -119,7 +119,7 @@ fn index_of_known_tree_matches() {
 #[test]
 fn leader_sends_captured_messages() {
     let replica = Replica::new(tree_from("memdb-index-entries.tsv"), 0);
-    let mut dfsm = Dfsm::new(replica, N1);
+    let mut dfsm = Replicated::new(replica, N1);
     dfsm.handle_membership(JOINED, &[N1], true);
     assert_eq!(dfsm.mode(), Mode::Synced);
     assert!(sent(&mut dfsm).is_empty());
@@ -148,7 +148,7 @@ fn older_node_becomes_equal_to_leader() {
         mtime,
     };
     let tree = Tree::load(root, vec![Arc::new(entry)]).unwrap().0;
-    let mut dfsm = Dfsm::new(Replica::new(tree, 0), N2);
+    let mut dfsm = Replicated::new(Replica::new(tree, 0), N2);
     let (states, _) = replay_join(&mut dfsm);
     assert_eq!(states, [vectors::hex("dcdb-state-fresh.hex")]);
     assert_eq!(dfsm.mode(), Mode::Synced);
@@ -165,7 +165,7 @@ fn older_node_becomes_equal_to_leader() {
 
 /// A group with a total order of messages, without faults.
 struct Group {
-    nodes: Vec<Dfsm<Replica>>,
+    nodes: Vec<Replicated<Replica>>,
     now: u64,
 }
 
@@ -174,7 +174,7 @@ impl Group {
         let node = |(node, tree)| {
             let mut replica = Replica::new(tree, 0);
             replica.set_quorate(true);
-            Dfsm::new(replica, MemberId { node, pid: 100 })
+            Replicated::new(replica, MemberId { node, pid: 100 })
         };
         Self {
             nodes: (1..).zip(trees).map(node).collect(),
@@ -190,7 +190,7 @@ impl Group {
     }
 
     fn members(&self) -> Vec<MemberId> {
-        self.nodes.iter().map(Dfsm::own).collect()
+        self.nodes.iter().map(Replicated::own).collect()
     }
 
     fn tick(&mut self, seconds: u64) {
@@ -244,7 +244,7 @@ impl Group {
     }
 
     fn modes(&self) -> Vec<Mode> {
-        self.nodes.iter().map(Dfsm::mode).collect()
+        self.nodes.iter().map(Replicated::mode).collect()
     }
 }
 
@@ -342,7 +342,7 @@ fn protocol_violation_makes_node_leave() {
         node.mode()
     };
     assert_eq!(mode_after(Bytes::from_static(b"short")), Mode::Leave);
-    let epoch = synced().epoch;
+    let epoch = synced().dfsm.epoch;
     let complete = Message::UpdateComplete { time: 0, epoch };
     assert_eq!(mode_after(complete.encode(2)), Mode::VersionError);
     assert_eq!(mode_after(complete.encode(0)), Mode::Synced);

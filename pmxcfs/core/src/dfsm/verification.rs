@@ -21,7 +21,7 @@ pub(super) fn first_verification(own: MemberId) -> u64 {
     u64::from(own.node) << 32
 }
 
-impl<A: App> Dfsm<A> {
+impl Dfsm {
     /// This process requests a verification as soon as the members can take one, and hourly until they change.
     pub(crate) fn verify_soon(&mut self) {
         (self.is_verifier, self.next_verify) = (true, Some(0));
@@ -52,11 +52,11 @@ impl<A: App> Dfsm<A> {
         self.send(&Message::VerifyRequest { time, epoch, id }, false);
     }
 
-    pub(super) fn verify_request(&mut self, now: u64, from: MemberId, id: u64) {
-        if !A::VERIFIES {
+    pub(super) fn verify_request(&mut self, app: &mut impl App, now: u64, from: MemberId, id: u64) {
+        if !app.verifies() {
             return;
         }
-        let checksum = self.app.checksum();
+        let checksum = app.checksum();
         self.verification = Verification {
             id,
             epoch: self.epoch,

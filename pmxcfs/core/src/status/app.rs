@@ -61,6 +61,7 @@ impl App for Status {
         Ok(Evaluation {
             synced: vec![true; states.len()],
             updates: None,
+            updater: None,
             messages: messages.into_iter().map(into_parts).collect(),
         })
     }

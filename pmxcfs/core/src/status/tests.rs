@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    dfsm::{Action, Dfsm},
+    dfsm::{Action, Replicated},
     wire::vectors,
 };
 
@@ -271,7 +271,10 @@ proptest! {
 }
 
 /// Delivers what the members send until none sends more. Returns all of it, for the one that `hangs`.
-fn deliver_all(group: &mut [Dfsm<Status>], hangs: Option<MemberId>) -> Vec<(MemberId, Bytes)> {
+fn deliver_all(
+    group: &mut [Replicated<Status>],
+    hangs: Option<MemberId>,
+) -> Vec<(MemberId, Bytes)> {
     let (mut missed, left_out) = (Vec::new(), Vec::from_iter(hangs.map(|it| it.node)));
     loop {
         let mut sent = Vec::new();
@@ -300,7 +303,8 @@ fn deliver_all(group: &mut [Dfsm<Status>], hangs: Option<MemberId>) -> Vec<(Memb
 #[test]
 fn members_exchange_status_through_state_machine() {
     let ids = [N1, N2];
-    let mut nodes = [(N1, "n1"), (N2, "n2")].map(|(id, name)| Dfsm::new(status(id, name), id));
+    let mut nodes =
+        [(N1, "n1"), (N2, "n2")].map(|(id, name)| Replicated::new(status(id, name), id));
     nodes[1].app_mut().set(0, b"early", "1".into()).unwrap();
     for node in &mut nodes {
         node.handle_membership(5, &ids, true);
@@ -311,7 +315,7 @@ fn members_exchange_status_through_state_machine() {
     nodes
         .iter_mut()
         .for_each(|node| node.handle_message(5, N1, &message));
-    let [n1, n2] = nodes.each_ref().map(Dfsm::app);
+    let [n1, n2] = nodes.each_ref().map(Replicated::app);
     assert_eq!(n1.value("n2", b"early").unwrap(), "1");
     assert_eq!(n2.value("n1", b"late").unwrap(), "2");
     assert_eq!(n1.log_text(0, None), n2.log_text(0, None));
@@ -324,8 +328,8 @@ fn members_exchange_status_through_state_machine() {
 fn keys_are_exchanged_without_a_member_that_hangs_and_with_it_when_it_resumes() {
     let members = [(N1, "n1"), (N2, "n2"), (N3, "n3")];
     for (hung, has_equal_logs) in [(0, false), (2, false), (0, true), (2, true)] {
-        let mut group = members.map(|(own, name)| Dfsm::new(status(own, name), own));
-        let regroup = |group: &mut [Dfsm<Status>]| {
+        let mut group = members.map(|(own, name)| Replicated::new(status(own, name), own));
+        let regroup = |group: &mut [Replicated<Status>]| {
             for dfsm in group {
                 dfsm.handle_membership(0, &[N1, N2, N3], true);
             }
@@ -340,7 +344,7 @@ fn keys_are_exchanged_without_a_member_that_hangs_and_with_it_when_it_resumes() 
         regroup(&mut group);
         let missed = deliver_all(&mut group, Some(members[hung].0));
         let known =
-            |dfsm: &Dfsm<Status>| members.map(|it| dfsm.app().value(it.1, b"key").is_some());
+            |dfsm: &Replicated<Status>| members.map(|it| dfsm.app().value(it.1, b"key").is_some());
         assert_eq!(known(&group[1]), [0, 1, 2].map(|at| at != hung));
 
         for (from, message) in &missed {

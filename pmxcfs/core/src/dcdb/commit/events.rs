@@ -18,18 +18,18 @@ use crate::{
 
 impl Committer {
     /// Gives the state machine an input, and follows what that leads to.
-    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm, &mut Participant)) {
         let knowledge = self.up_to_date.knowledge(&self.member, &self.disk);
-        self.member.dfsm.app_mut().set_knowledge(knowledge);
-        self.member.dfsm.app_mut().set_time(now.unix);
-        input(&mut self.member.dfsm);
+        self.member.participant.set_knowledge(knowledge);
+        self.member.participant.set_time(now.unix);
+        input(&mut self.member.dfsm, &mut self.member.participant);
         if self.mode() != Mode::Synced {
             self.member.phase = Phase::Outside;
         }
         if !self.member.takes_pieces() {
             self.pieces.forget();
         }
-        while let Some(event) = self.member.dfsm.app_mut().poll_event() {
+        while let Some(event) = self.member.participant.poll_event() {
             self.follow(now, event);
         }
         self.take_actions(now);
@@ -164,7 +164,7 @@ impl Committer {
             .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
         let lacks_locks =
             missing_holders(self.view.tree(), &tree).any(|it| self.awaited_merges.has_node(it));
-        let queue = self.member.dfsm.app_mut().merge_queue_mut();
+        let queue = self.member.participant.merge_queue_mut();
         self.merging.interrupt(queue, lacks_locks);
         self.announce_merge();
         self.disk.replaced();
@@ -243,7 +243,7 @@ impl Committer {
         self.out.log(Severity::Error, text);
         self.out.push(Output::Leave(None));
         let pause = self.group.pause_after_exclusion(now.at);
-        self.member.dfsm.app_mut().excluded_by(by);
+        self.member.participant.excluded_by(by);
         let is_ready = self.member.is_ready;
         self.start_over(now.at + pause);
         self.member.is_ready = is_ready;
@@ -257,7 +257,7 @@ impl Committer {
 
     pub(super) fn start_over(&mut self, join_at: Instant) {
         self.member.dfsm.restart();
-        self.member.dfsm.app_mut().start_over();
+        self.member.participant.start_over();
         (self.member.phase, self.member.is_ready) = (Phase::Outside, false);
         self.liveness.start_over();
         self.up_to_date.start_over();

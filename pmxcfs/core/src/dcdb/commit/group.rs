@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Mcast, backoff::Backoff, pieces::Pieces};
 use crate::{
     dcdb::participant::Participant,
-    dfsm::Dfsm,
+    dfsm::{App as _, Dfsm},
     group::{
         McastError,
         retry::{self, Busy},
@@ -20,7 +20,7 @@ use crate::{
 };
 
 fn encoded(note: &Note) -> Bytes {
-    Dfsm::<Participant>::make_note(note.encode())
+    Dfsm::make_note(Participant::PROTOCOL, note.encode())
 }
 
 /// A message that could not be sent, and is given up.
@@ -142,7 +142,7 @@ impl GroupMembership {
     /// for the time `gather`, unless that is so already.
     pub(super) fn regroup(&mut self, now: Instant, gather: Duration) {
         self.outbox
-            .retain(|it| !Dfsm::<Participant>::is_opening(&it.message));
+            .retain(|it| !Dfsm::is_opening(Participant::PROTOCOL, &it.message));
         if now >= self.retry_at {
             self.retry_at = now + gather;
         }

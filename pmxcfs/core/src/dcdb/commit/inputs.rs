@@ -101,7 +101,7 @@ impl Committer {
             self.view.roll_back(&tree);
             self.callers
                 .fail_after(tree.version(), &error.clone().into(), &mut self.out);
-            self.member.dfsm.app_mut().roll_back(tree, now.steady);
+            self.member.participant.roll_back(tree, now.steady);
             let text = format!("the database could not be written: {error}");
             self.out.log(Severity::Detail, text);
             if !self.disk.has_failed() {
@@ -143,7 +143,7 @@ impl Committer {
     /// The messaging daemon is connected, and knows this process by that ID.
     pub fn handle_connected(&mut self, now: Now, own: MemberId) {
         self.member.dfsm.set_own(own);
-        self.member.dfsm.app_mut().set_own(own);
+        self.member.participant.set_own(own);
         self.group.handle_connected(now.at);
     }
 
@@ -177,7 +177,7 @@ impl Committer {
         let was_quorate = self.member.quorum.is_quorate;
         self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
         self.too_old.handle_ring(&quorum.ring);
-        self.member.dfsm.app_mut().set_ring(quorum.ring.clone());
+        self.member.participant.set_ring(quorum.ring.clone());
         self.member.quorum = quorum;
         self.member.admit(false);
         if !self.member.quorum.is_quorate {
@@ -256,7 +256,7 @@ impl Committer {
         let says_hello = |member: &MemberId| self.liveness.roster.has_said_hello(*member);
         if self.members().all(|member| says_hello(&member)) {
             self.settle(now);
-            self.member.dfsm.app_mut().set_doubts_order(true);
+            self.member.participant.set_doubts_order(true);
             let others = self.members().filter(|it| *it != self.member.own());
             let is_needed = !self.member.is_majority(others);
             if is_needed && self.liveness.lease.is_held() {
@@ -287,11 +287,11 @@ impl Committer {
             let on_node = |member: &MemberId| member.node == *node;
             members.iter().any(on_node) && !joined.iter().any(on_node)
         };
-        self.member.dfsm.app_mut().retain_continuous(stays);
+        self.member.participant.retain_continuous(stays);
         self.pieces.forget();
         self.member.admit(is_alone);
-        self.drive(now, |dfsm| {
-            dfsm.handle_membership(now.steady, members, !joined.is_empty());
+        self.drive(now, |dfsm, app| {
+            dfsm.handle_membership(app, now.steady, members, !joined.is_empty());
         });
         self.member.admit(false);
     }
@@ -304,7 +304,7 @@ impl Committer {
         self.liveness.heard(now.at, from, message.len());
         if from != self.member.own() && self.liveness.roster.take_hello() {
             self.settle(now);
-            self.member.dfsm.app_mut().set_doubts_order(true);
+            self.member.participant.set_doubts_order(true);
             self.say_hello(now);
         }
         if self.mode() == Mode::StartSync
@@ -327,7 +327,9 @@ impl Committer {
         // The message may start a synchronization, and so need this member's claim.
         self.describe(now);
         self.member.admit(self.member.is_alone_and_inactive());
-        self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
+        self.drive(now, |dfsm, app| {
+            dfsm.handle_message(app, now.steady, from, &message)
+        });
         self.member.admit(false);
     }
 
@@ -339,8 +341,7 @@ impl Committer {
             is_withholding: self.view.is_withheld(),
         };
         self.member
-            .dfsm
-            .app_mut()
+            .participant
             .describe(self.liveness.lease.is_on_probation(), activity);
     }
 
@@ -380,7 +381,7 @@ impl Committer {
                 self.liveness.roster.set_lacks_past(from, lacks_past);
                 // A hello precedes its sender's claim, so Corosync has left out a change of membership.
                 let is_unexpected = from != own && self.mode() == Mode::Synced;
-                if is_unexpected || self.member.dfsm.app().doubts_order() {
+                if is_unexpected || self.member.participant.doubts_order() {
                     let listed = self.liveness.roster.forget_leases();
                     self.handle_membership(now, &listed, &[]);
                 }
@@ -427,7 +428,7 @@ impl Committer {
             return;
         }
         self.settle(now);
-        self.drive(now, |dfsm| dfsm.app_mut().switch_session());
+        self.drive(now, |_, app| app.switch_session());
         let is_own = from == self.member.own();
         if !degrades {
             let text = "a majority of the nodes stores the changes again";

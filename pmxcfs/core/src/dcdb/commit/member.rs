@@ -10,7 +10,7 @@ use crate::{
         participant::{Admission, Participant},
         session::{Kind, Session},
     },
-    dfsm::{Dfsm, Mode},
+    dfsm::{App as _, Dfsm, Mode},
     group::{NodeInfo, NodeList},
     memdb::Tree,
     merge::MergeQueue,
@@ -84,7 +84,8 @@ impl Refusal {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
-    pub(super) dfsm: Dfsm<Participant>,
+    pub(super) dfsm: Dfsm,
+    pub(super) participant: Participant,
     pub(super) phase: Phase,
     pub(super) quorum: QuorumState,
     pub(super) nodes: NodeList,
@@ -100,9 +101,9 @@ pub(crate) struct Member {
 
 impl Member {
     pub(super) fn new(name: &str, participant: Participant) -> Self {
-        let own = participant.own();
         Self {
-            dfsm: Dfsm::new(participant, own),
+            dfsm: Dfsm::new(Participant::PROTOCOL, participant.own()),
+            participant,
             phase: Phase::Outside,
             quorum: QuorumState::default(),
             nodes: NodeList::default(),
@@ -132,27 +133,27 @@ impl Member {
 
     /// The working tree.
     pub(super) fn tree(&self) -> &Tree {
-        self.dfsm.app().tree()
+        self.participant.tree()
     }
 
     pub(super) fn version(&self) -> TreeVersion {
-        self.dfsm.app().version()
+        self.participant.version()
     }
 
     pub(super) fn known_committed(&self) -> TreeVersion {
-        self.dfsm.app().known_committed()
+        self.participant.known_committed()
     }
 
     pub(super) fn standing(&self) -> &Standing {
-        self.dfsm.app().standing()
+        self.participant.standing()
     }
 
     pub(crate) fn merge_queue(&self) -> &MergeQueue {
-        self.dfsm.app().merge_queue()
+        self.participant.merge_queue()
     }
 
     pub(super) fn session(&self) -> Option<&Session> {
-        self.dfsm.app().session()
+        self.participant.session()
     }
 
     /// Whether this member has the tree of its session.
@@ -207,7 +208,7 @@ impl Member {
     }
 
     pub(super) fn is_majority(&self, members: impl Iterator<Item = MemberId>) -> bool {
-        let votes = self.dfsm.app().votes();
+        let votes = self.participant.votes();
         votes.is_majority(members.map(|member| member.node))
     }
 
@@ -232,7 +233,7 @@ impl Member {
             (true, true) => Admission::Postponed,
             (true, false) => Admission::Applied,
         };
-        self.dfsm.app_mut().admit(admission);
+        self.participant.admit(admission);
     }
 
     /// Whether changes are accepted; they may have to wait. `trouble`: that of the disk.
@@ -264,17 +265,17 @@ impl Member {
         {
             let grace_ends = now + GRACE;
             self.phase = Phase::Entering { entry, grace_ends };
-            self.dfsm.app_mut().close_offline();
+            self.participant.close_offline();
         }
     }
 
     /// The configured nodes have changed.
     pub(super) fn set_nodes(&mut self, nodes: NodeList) {
         let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
-        self.dfsm.app_mut().set_votes(nodes.config_version, votes);
+        self.participant.set_votes(nodes.config_version, votes);
         let name = |node: &NodeInfo| node.name.split('.').next().unwrap_or_default().to_owned();
         let names = nodes.nodes.iter().map(|node| (node.id, name(node)));
-        self.dfsm.app_mut().set_names(names.collect());
+        self.participant.set_names(names.collect());
         self.nodes = nodes;
         self.has_resynced = false;
     }
@@ -283,13 +284,13 @@ impl Member {
     /// one, or a node that only votes has booted. True only once for each list of nodes, and for each such node.
     pub(super) fn takes_new_votes(&mut self) -> bool {
         let is_outdated =
-            |it: &Session| it.votes != *self.dfsm.app().votes() && it.legacy().is_empty();
+            |it: &Session| it.votes != *self.participant.votes() && it.legacy().is_empty();
         let Some(is_outdated) = self.entered().map(is_outdated) else {
             return false;
         };
         self.dfsm.are_all_synced()
             && (is_outdated && !std::mem::replace(&mut self.has_resynced, true)
-                || self.dfsm.app_mut().finds_voter(&self.quorum.ring))
+                || self.participant.finds_voter(&self.quorum.ring))
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {

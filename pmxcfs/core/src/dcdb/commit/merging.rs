@@ -151,7 +151,7 @@ impl Merging {
             return;
         }
         loop {
-            let queue = parts.member.dfsm.app_mut().merge_queue_mut();
+            let queue = parts.member.participant.merge_queue_mut();
             match &mut self.state {
                 State::Saving(state) if parts.disk.synced().sequence >= *state => {}
                 State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
@@ -189,11 +189,11 @@ impl Merging {
                 .map(|it| it.name.clone())
                 .collect(),
             now: now.unix,
-            nonce: member.dfsm.app().nonce(),
+            nonce: member.participant.nonce(),
             past: member.standing().past(member.tree()),
             lost_receipts: member.standing().lineage().lost_receipts,
         };
-        let app = member.dfsm.app_mut();
+        let app = &mut member.participant;
         let version = app.version();
         match app.next_merge_step(&context) {
             Step::Save(rows) => {

@@ -186,19 +186,19 @@ impl Committer {
         self.view.replaced(self.tree().clone(), false);
         // Amid a merge, it may be the tree that this member has given up.
         if !self.merging.is_unfinished() {
-            self.member.dfsm.app_mut().restore_shown(shown);
+            self.member.participant.restore_shown(shown);
         }
     }
 
     /// To be called at the start, with the [`abandoned::record`].
     pub fn set_abandoned(&mut self, record: &[u8]) {
         let digests = record.as_chunks().0.iter().copied();
-        self.member.dfsm.app_mut().set_abandoned(digests.collect());
+        self.member.participant.set_abandoned(digests.collect());
     }
 
     /// To be called at the start, with the check for offline changes.
     pub fn set_review(&mut self, review: crate::merge::Review) {
-        let queue = self.member.dfsm.app_mut().merge_queue_mut();
+        let queue = self.member.participant.merge_queue_mut();
         queue.set_review(review);
     }
 
@@ -209,7 +209,7 @@ impl Committer {
 
     /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.
     pub fn set_running_guests(&mut self, guests: BTreeSet<u32>) {
-        self.member.dfsm.app_mut().set_guests(guests);
+        self.member.participant.set_guests(guests);
     }
 
     /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
@@ -429,7 +429,7 @@ impl Committer {
     /// See [`Backend::takes_saves`](super::Backend::takes_saves).
     #[must_use]
     pub fn takes_saves(&self) -> bool {
-        self.member.dfsm.app().takes_saves()
+        self.member.participant.takes_saves()
     }
 
     /// The nodes whose daemons are silent, and without which the others go on.

@@ -78,7 +78,7 @@ impl Committer {
         if was_paused || self.liveness.watch.is_merely_slow(facts!(self)) {
             self.member.dfsm.wait_longer(now.steady);
         }
-        self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+        self.drive(now, |dfsm, app| dfsm.handle_tick(app, now.steady));
         self.liveness.roster.note_counted(&self.member);
         self.liveness.tick(now.at, &self.member, &mut self.group);
         self.resync_if_votes_changed(now);
@@ -87,7 +87,7 @@ impl Committer {
             self.member.dfsm.take_over_verification();
         }
         let has_said_hello = !self.liveness.roster.owes_hello();
-        if self.member.dfsm.app().doubts_order() && has_said_hello && !self.group.has_unsent() {
+        if self.member.participant.doubts_order() && has_said_hello && !self.group.has_unsent() {
             // An overloaded Corosync drops messages.
             self.say_hello(now);
         }
@@ -106,7 +106,7 @@ impl Committer {
     fn trust_order_if_alone(&mut self) {
         let (own, roster) = (&self.member, &self.liveness.roster);
         if roster.owes_hello() && own.has_entered() && roster.present(own).eq([own.own()]) {
-            self.member.dfsm.app_mut().set_doubts_order(false);
+            self.member.participant.set_doubts_order(false);
         }
     }
 
@@ -117,9 +117,11 @@ impl Committer {
         }
         if self.member.is_alone() {
             let own = [self.member.own()];
-            self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
+            self.drive(now, |dfsm, app| {
+                dfsm.handle_membership(app, now.steady, &own, false)
+            });
         } else {
-            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+            self.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
         }
     }
 
@@ -170,7 +172,7 @@ impl Committer {
             self.member.refused = None;
         }
         if kind.relies_on_legacy() {
-            self.member.dfsm.app_mut().establish(kind);
+            self.member.participant.establish(kind);
         }
         let state = self.disk.begin_session(self.member.standing().lineage());
         // Nobody waits for that in a fallback, but it shows whose disks work well enough to restore the session.
@@ -211,11 +213,11 @@ impl Committer {
             }
             self.open_offline(now, self.member.is_whole());
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
-            self.member.dfsm.app_mut().establish(kind);
+            self.member.participant.establish(kind);
             self.liveness.degraded.handle_established();
             // A returning legacy daemon ignores terms. If its tree wins by version, an earlier attempt can
             // still take effect.
-            if !self.member.dfsm.app().is_upgrading() {
+            if !self.member.participant.is_upgrading() {
                 self.callers.forget_attempts();
             }
         } else {
@@ -263,9 +265,8 @@ impl Committer {
         }
         let is_awaited = !is_adopted && self.callers.last_version() > Some(self.view.version());
         let shown = is_awaited.then(|| self.view.tree().clone());
-        self.drive(now, |dfsm| {
-            dfsm.app_mut()
-                .open_offline(kind, now.steady, shown.as_ref())
+        self.drive(now, |_, app| {
+            app.open_offline(kind, now.steady, shown.as_ref())
         });
         if !is_whole && !self.member.is_degraded() {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
@@ -283,14 +284,14 @@ impl Committer {
             self.progress(),
             self.reports.proven_progress(report_facts!(self)),
         );
-        if let Some(session) = self.member.dfsm.app_mut().session_mut() {
+        if let Some(session) = self.member.participant.session_mut() {
             session.set_own(progress, noted);
         }
     }
 
     /// Shows what is committed and answers what is confirmed, also before a session ends.
     pub(super) fn settle(&mut self, now: Now) {
-        if self.member.dfsm.app().doubts_order() {
+        if self.member.participant.doubts_order() {
             return;
         }
         self.note_progress();
@@ -374,7 +375,7 @@ impl Committer {
 
     /// Sends the notes about progress that are due.
     fn report(&mut self, now: Now) {
-        if self.member.dfsm.app().doubts_order() {
+        if self.member.participant.doubts_order() {
             // A member that has not noticed the skipped ring would count them.
             return;
         }
@@ -497,7 +498,7 @@ impl Committer {
             accepts: self.accepts(),
             merge_step: self.merging.step(),
             holds_callers: self.lacks_merges(now)
-                || self.member.dfsm.app().doubts_order()
+                || self.member.participant.doubts_order()
                 || self.reports.awaits_paths(now.at, report_facts!(self)),
             may_split: may_split(&self.member, &self.liveness.roster),
             route: self.reports.route(now.at, report_facts!(self)),
@@ -524,7 +525,7 @@ impl Committer {
         let text = format!("a message to the configuration group could not be sent: {error}");
         self.out.log(Severity::Detail, text);
         if *or_leave {
-            self.drive(now, |dfsm| dfsm.handle_send_failure(&error.to_string()));
+            self.drive(now, |dfsm, _| dfsm.handle_send_failure(&error.to_string()));
         }
     }
 }

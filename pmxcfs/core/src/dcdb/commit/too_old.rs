@@ -54,7 +54,7 @@ impl TooOldNodes {
 
     /// Whether it is this member that has to leave. `is_old_writable`: whether one of the old members is writable.
     fn prevail(&self, own: &Member, is_old_writable: bool) -> bool {
-        let votes = own.dfsm.app().votes();
+        let votes = own.participant.votes();
         let others = votes.0.keys().filter(|node| !self.0.contains(node));
         if votes.is_majority(others.copied()) {
             return false;

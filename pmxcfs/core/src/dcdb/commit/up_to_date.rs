@@ -102,7 +102,7 @@ impl UpToDate {
     fn handle_break(&mut self, own: &Member) {
         self.evidence.handle_break();
         (self.is_up_to_date, self.tally) = (false, None);
-        (self.lost_after, self.is_settled) = (Some(own.dfsm.app().nonce()), false);
+        (self.lost_after, self.is_settled) = (Some(own.participant.nonce()), false);
     }
 
     pub(super) fn handle_broken_ring(&mut self) {
@@ -111,7 +111,7 @@ impl UpToDate {
 
     pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &Member) {
         // The claims say nothing about a loss of quorum that has followed them.
-        if self.lost_after == Some(own.dfsm.app().nonce()) {
+        if self.lost_after == Some(own.participant.nonce()) {
             evidence.handle_break();
         }
         // The others may go on before the leader's tree has arrived here.
@@ -159,7 +159,7 @@ impl UpToDate {
         let nodes = Some(self.awaited()).filter(|it| !it.is_empty())?;
         let names = Vec::from_iter(nodes.iter().map(|node| own.name_of(*node))).join(", ");
         let ring = self.reported.ring.iter().copied();
-        let first_step = match own.dfsm.app().votes().is_majority(ring) {
+        let first_step = match own.participant.votes().is_majority(ring) {
             true => "start pve-cluster there",
             // The server gives its vote to one side only, and may have chosen this one.
             false => {
@@ -226,7 +226,7 @@ impl Committer {
         self.up_to_date.evidence.is_continued = true;
         if !self.member.is_alone() {
             // The others learn of it from this member's claim.
-            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+            self.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
         }
         true
     }
@@ -316,7 +316,7 @@ impl Committer {
     }
 
     fn set_record(&mut self, record: Option<Record>) -> Sequence {
-        self.member.dfsm.app_mut().set_record(record);
+        self.member.participant.set_record(record);
         self.disk.standing_changed()
     }
 

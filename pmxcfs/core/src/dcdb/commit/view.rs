@@ -230,7 +230,7 @@ impl View {
         let withholds = merging.is_unfinished() && disk.trouble().is_none();
         while let Some(publication) = self.take(version) {
             is_seen = true;
-            member.dfsm.app_mut().mark_shown(self.tree());
+            member.participant.mark_shown(self.tree());
             self.is_withheld |= withholds && publication.changes.is_none();
             if !self.is_withheld {
                 out.push(Output::Publish(publication.into()));
@@ -257,7 +257,7 @@ impl View {
                     disk.want_synced(state);
                 }
             }
-            member.dfsm.app_mut().mark_committed(shown);
+            member.participant.mark_committed(shown);
         }
         self.release_conf(member, disk, out);
         is_released

@@ -27,7 +27,10 @@ use crate::{
 
 impl App for Participant {
     const PROTOCOL: u32 = Replica::PROTOCOL;
-    const VERIFIES: bool = Replica::VERIFIES;
+
+    fn verifies(&self) -> bool {
+        self.replica.verifies()
+    }
 
     fn membership(&mut self, members: &[MemberId], lowest: bool) {
         self.events.push_back(Event::Ended);
@@ -99,7 +102,7 @@ impl App for Participant {
             return Err(Violation("states without an election".into()));
         };
         let sender = |leader, synced: &[bool]| election.sender(leader, synced);
-        let evaluation = self.replica.compare(states, own, sender)?;
+        let mut evaluation = self.replica.compare(states, own, sender)?;
         let Some((leader, index)) = self.replica.leader() else {
             return Err(Violation("a synchronization without a leader".into()));
         };
@@ -111,7 +114,7 @@ impl App for Participant {
             .position(|(member, _)| *member == leader)
             .unwrap_or(own);
         let (node, version) = (election.node(leader), index.version);
-        self.updater = states
+        evaluation.updater = states
             .get(sender(leader, &evaluation.synced))
             .map(|it| it.0);
         let name = self
@@ -130,10 +133,6 @@ impl App for Participant {
             self.events.push_back(Event::Dropped { keeps_tree });
         }
         Ok(evaluation)
-    }
-
-    fn updater(&self) -> Option<MemberId> {
-        self.updater
     }
 
     fn drops_waiting(&self) -> bool {

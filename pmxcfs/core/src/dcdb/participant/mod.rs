@@ -62,8 +62,6 @@ pub(super) struct Participant {
     announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
-    /// See [`App::updater`](crate::dfsm::App::updater).
-    updater: Option<MemberId>,
     /// See [`Election::awaited_voters`].
     awaited_voters: Vec<u32>,
 }
@@ -97,7 +95,6 @@ impl Participant {
             announced: (Route::Ring, 0),
             election: None,
             elected: None,
-            updater: None,
             awaited_voters: Vec::new(),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use pmxcfs::{
     dcdb::{Effect, ProposeError, Replica, Storage as _, commit::Ticket, guard},
-    dfsm::{Action, Dfsm, Mode},
+    dfsm::{Action, Mode, Replicated},
     memdb::{Op, OpError, Tree},
     wire::MemberId,
 };
@@ -16,7 +16,7 @@ use crate::replication::net::Group;
 /// The state of such a member.
 #[derive(Debug)]
 pub(super) struct Legacy {
-    pub(super) dfsm: Dfsm<Replica>,
+    pub(super) dfsm: Replicated<Replica>,
     pub(super) membership: Membership,
     /// Callers by the sequence number of their message.
     waiting: BTreeMap<u64, Ticket>,
@@ -26,7 +26,7 @@ pub(super) struct Legacy {
 impl Legacy {
     pub(super) fn new(tree: Tree, member: MemberId, now: u64) -> Self {
         Self {
-            dfsm: Dfsm::new(Replica::new(tree, now), member),
+            dfsm: Replicated::new(Replica::new(tree, now), member),
             membership: Membership::default(),
             waiting: BTreeMap::new(),
             answers: Vec::new(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use pmxcfs::{
-    dfsm::{Action, App, Dfsm},
+    dfsm::{Action, App, Replicated},
     wire::MemberId,
 };
 
@@ -47,7 +47,7 @@ impl Membership {
         &mut self,
         env: &mut Env,
         (group, member): (Group, MemberId),
-        dfsm: &mut Dfsm<A>,
+        dfsm: &mut Replicated<A>,
         mut other: impl FnMut(Action),
     ) -> bool {
         loop {

@@ -19,7 +19,7 @@ use pmxcfs::{
         Storage as _,
         commit::{Committer, Job, Now, Output, QuorumState, Summary, Ticket},
     },
-    dfsm::{Dfsm, Mode},
+    dfsm::{Mode, Replicated},
     group::{self, NodeList},
     memdb::{Root, Tree},
     status::{ClusterConfig, NodeInfo, Status},
@@ -89,7 +89,7 @@ pub(crate) struct Daemon {
     /// The member ID of this process.
     pub member: MemberId,
     /// The state machine of the status group.
-    pub status: Dfsm<Status>,
+    pub status: Replicated<Status>,
     /// The database.
     pub disk: Disk,
     /// Whether the disk finishes nothing.
@@ -226,7 +226,7 @@ impl Daemon {
         Self {
             node,
             member,
-            status: Dfsm::new(status, member),
+            status: Replicated::new(status, member),
             disk,
             disk_hangs: false,
             has_joined: false,

@@ -418,7 +418,7 @@ impl Callers {
             return self.reply(proposal.who, Err(error), out);
         }
         // No member has applied a save that one of them does not know. The next attempt decides what its caller gets.
-        if member.dfsm.app().admission() == Admission::Postponed
+        if member.participant.admission() == Admission::Postponed
             || result == Err(OpError::Unsupported)
         {
             return self.park_before_unsent(proposal);

@@ -228,7 +228,7 @@ impl Sending<'_> {
         if let Who::Caller(_) = proposal.who {
             self.listing.admits(&proposal.op, self.member)?;
         }
-        if matches!(proposal.op, Op::Save { .. }) && !self.member.dfsm.app().takes_saves() {
+        if matches!(proposal.op, Op::Save { .. }) && !self.member.participant.takes_saves() {
             return Err(OpError::Unsupported.into());
         }
         let tree = self.member.tree();
@@ -241,8 +241,7 @@ impl Sending<'_> {
         // Legacy members ignore marks, so the operation is rewritten to what its mark means for this tree.
         let op = self
             .member
-            .dfsm
-            .app()
+            .participant
             .replica()
             .marked(proposal.op.clone(), proposal.mark);
         let op = guard::checked(tree, op.ok_or(OpError::Exists)?)?;

@@ -379,7 +379,7 @@ impl Roster {
     /// Whether a synchronization would wait for a member that is left out, because that cannot be excluded.
     pub(crate) fn would_block_synchronization(&self, own: &Member) -> bool {
         let can_exclude =
-            || own.dfsm.app().has_running_tree() && own.is_majority(self.present(own));
+            || own.participant.has_running_tree() && own.is_majority(self.present(own));
         own.members().any(|member| self.is_left_out(member)) && !can_exclude()
     }
 

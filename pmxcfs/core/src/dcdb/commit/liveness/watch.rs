@@ -138,7 +138,7 @@ impl Watch {
         let (limits, calm) = (facts.limits(), self.congested_until());
         // An inactive minority waits for its grace period to end, not for any of its members.
         let is_in_grace = facts.has_entered() && facts.is_offline();
-        let is_unsettled = facts.dfsm.app().doubts_order() || left_out_updater(facts).is_some();
+        let is_unsettled = facts.participant.doubts_order() || left_out_updater(facts).is_some();
         let is_inactive = facts.is_member() && (!facts.is_active() && !is_in_grace || is_unsettled);
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or(now));
         let revoking = facts.roster.is_revoking().then_some(now);
@@ -464,7 +464,7 @@ fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         // A member that has an exclusion in its queue leaves when it resumes, so its answer would never come.
-        && (facts.dfsm.app().has_running_tree() || facts.roster.was_excluded(member))
+        && (facts.participant.has_running_tree() || facts.roster.was_excluded(member))
         // Otherwise the member may have answered long ago, and this one may have lost the running tree since.
         && facts.lease.has_caught_up()
         && facts.is_majority(others().filter(counts))

@@ -178,7 +178,7 @@ impl Reports {
         let exchange = &mut self.direct.exchange;
         let paths = exchange.paths.as_mut().filter(|_| own.has_entered());
         let received = paths.and_then(|paths| paths.receive(datagram));
-        let Some(((from, note), session)) = received.zip(own.dfsm.app_mut().session_mut()) else {
+        let Some(((from, note), session)) = received.zip(own.participant.session_mut()) else {
             return;
         };
         match note {

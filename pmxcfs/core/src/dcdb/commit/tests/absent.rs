@@ -36,7 +36,7 @@ fn with_awaited_state() -> Cluster {
 fn with_member_away() -> Cluster {
     let mut c = with_awaited_state();
     let away = Note::Control(Control::Away).encode();
-    let (now, away) = (c.now, Dfsm::<Participant>::make_note(away));
+    let (now, away) = (c.now, Dfsm::make_note(Participant::PROTOCOL, away));
     for id in [2, 3] {
         c.node(id).core.handle_message(now, member(1), &away);
     }

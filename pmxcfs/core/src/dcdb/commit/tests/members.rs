@@ -116,7 +116,7 @@ fn member_that_joins_is_not_steady_and_gets_waiting_messages() {
         core.handle_membership(now, &members, &[]);
         core.handle_message(now, member(2), &change);
         core.handle_membership(now, &members, joined);
-        assert_eq!(core.member.dfsm.app().continuous_members(), steady);
+        assert_eq!(core.member.participant.continuous_members(), steady);
         // The second hello has replaced the first.
         assert_eq!(core.unsent(), 1 + resent);
     }

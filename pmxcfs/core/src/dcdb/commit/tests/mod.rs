@@ -41,7 +41,7 @@ use self::transcript::Transcript;
 use super::*;
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},
-    dfsm::Dfsm,
+    dfsm::{App as _, Dfsm},
     group::{McastError, NodeInfo, NodeList},
     memdb::{Op, Stamp},
     wire::{
@@ -184,7 +184,7 @@ impl Node {
     }
 
     fn lineage(&self) -> &Lineage {
-        self.core.member.dfsm.app().standing().lineage()
+        self.core.member.participant.standing().lineage()
     }
 }
 
@@ -295,7 +295,7 @@ impl Cluster {
     fn restart(&mut self, id: u32, edit: impl FnOnce(&mut Tree, &mut Standing)) -> &mut Committer {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let node = self.node(id);
-        let app = node.core.member.dfsm.app();
+        let app = &node.core.member.participant;
         let (mut tree, mut standing) = (app.tree().clone(), app.standing().clone());
         edit(&mut tree, &mut standing);
         let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);

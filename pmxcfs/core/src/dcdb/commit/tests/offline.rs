@@ -49,8 +49,7 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
         c.node(1)
             .core
             .member
-            .dfsm
-            .app()
+            .participant
             .standing()
             .accepted()
             .unwrap(),

@@ -44,7 +44,7 @@ impl Cluster {
 
     /// What the database of a node holds.
     pub(super) fn image(&mut self, id: u32) -> (Tree, Standing) {
-        let app = self.node(id).core.member.dfsm.app();
+        let app = &self.node(id).core.member.participant;
         (app.tree().clone(), app.standing().clone())
     }
 
@@ -397,7 +397,7 @@ fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {
     let (now, node) = (c.now, c.node(1));
     let (tree, standing) = (
         node.core.tree().clone(),
-        node.core.member.dfsm.app().standing(),
+        node.core.member.participant.standing(),
     );
     let mut rows = written(Ledger::load(tree.clone(), &[]).0.next(&tree, standing).1);
     let waiting = BTreeMap::from_iter(ledger::unmerged(&node.rows));
@@ -507,8 +507,7 @@ impl Cluster {
         self.node(id)
             .core
             .member
-            .dfsm
-            .app()
+            .participant
             .merge_queue()
             .is_empty()
     }

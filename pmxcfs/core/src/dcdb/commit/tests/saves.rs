@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::{
-    dfsm::App as _,
     test_support::save,
     wire::{lineage::Claim, note::Aside},
 };

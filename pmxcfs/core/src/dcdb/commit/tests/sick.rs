@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    dfsm::Action,
+    dfsm::{Action, Replicated},
     wire::{control::Control, dfsm::Message, fuse_msg::FuseMessage},
 };
 
@@ -294,7 +294,7 @@ fn nothing_overtakes_the_updates_of_a_legacy_member() {
     c.mkdir(1, "a").mkdir(1, "b").wait(1);
     let (now, members) = (c.now, [1, 2].map(member));
     let core = c.restart(1, |_, _| {});
-    let mut legacy = Dfsm::new(Replica::new(Tree::new(), 0), members[1]);
+    let mut legacy = Replicated::new(Replica::new(Tree::new(), 0), members[1]);
     core.handle_join(now, true);
     core.handle_membership(now, &members, &members);
     legacy.handle_membership(now.steady, &members, true);
@@ -469,7 +469,7 @@ fn member_whose_hello_is_lost_loses_its_lease_but_nobody_is_excluded_next_to_it(
     let now = c.now;
     c.node(1)
         .core
-        .drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        .drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
     assert!(!c.mkdir(1, "b").wait(10).contains("done"));
     assert_eq!(left_behind(&mut c, 1), [2]);
 }
@@ -518,7 +518,7 @@ fn member_that_is_bound_to_leave_does_not_make_another_one_spare() {
     let (mut c, four) = (Cluster::new(5), [1, 2, 3, 5]);
     let nodes = |c: &mut Cluster| Vec::from_iter(c.node(1).core.members().map(|it| it.node));
     let (now, first) = (c.now, &mut c.pause(4).pause(5).node(1).core);
-    first.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+    first.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
     c.wait(5);
     assert_eq!(nodes(&mut c), [1, 2, 3]);
     assert!(c.pause(3).mkdir(1, "a").wait(5).contains("n1 done"));

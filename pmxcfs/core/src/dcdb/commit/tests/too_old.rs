@@ -3,10 +3,7 @@
 //! They run the present code, and the others get their claims without a level. The suite `nodes` has the real release.
 
 use super::*;
-use crate::{
-    dfsm::App as _,
-    wire::{lineage::Claim, note::Aside},
-};
+use crate::wire::{lineage::Claim, note::Aside};
 
 const ALL: [u32; 3] = [1, 2, 3];
 

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr};
 
 use super::*;
 use crate::{
-    dfsm::App as _,
     numbers::{Term, TreeVersion},
     wire::{
         control::{Called, Control, LeaseState},

@@ -134,7 +134,7 @@ fn returning_node_continues_only_once_the_record_has_ended_on_disk() {
         c.form(&[1, 2], &[1, 2]).wait(1);
         // The second election must not take the record in memory for the one on disk.
         let (now, core) = (c.now, &mut c.node(1).core);
-        core.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        core.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
         c.wait(1);
         assert_eq!(c.voted(&[1], false).voted(&[2], true).awaited(2), awaited);
     }
