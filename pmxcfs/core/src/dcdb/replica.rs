@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank_tree, update_of};
 use crate::{
-    dfsm::{App, Delivery, Evaluation, Violation},
+    dfsm::{App, Delivery, Evaluation, NormalMessage, Violation},
     memdb::{
         Change, Content, Digest, Inode, LockEffect, LockTable, Op, OpError, Outcome, Root, Stamp,
         Tree, is_lock_path,
@@ -63,6 +63,21 @@ pub enum Effect {
     },
 }
 
+/// How one message is applied. That depends on the session, and must be the same on all of its members.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    /// Without quorum, the message fails.
+    pub(super) is_quorate: bool,
+    /// The message's mark, unless a member ignores marks.
+    pub(super) mark: Mark,
+    /// False next to a legacy daemon. That removes the target of a rename before it finds that the source is not empty,
+    /// without a new version, and all members must do the same.
+    pub(super) has_atomic_renames: bool,
+    /// False next to a daemon that does not know [`Op::Save`]. That takes its message for a write which fails, so it must
+    /// fail on all members.
+    pub(super) takes_saves: bool,
+}
+
 /// The leader's state, kept while this process waits for the leader's updates.
 #[derive(Clone, Debug)]
 struct Round {
@@ -85,14 +100,12 @@ impl Round {
 pub struct Replica {
     tree: Tree,
     locks: LockTable,
+    /// Used only while the replica is the whole [`App`], as in a model of the C daemon.
     quorate: bool,
     /// Whether this process is the only member of its group.
     is_alone: bool,
     lowest: bool,
-    has_atomic_renames: bool,
-    takes_saves: bool,
     round: Option<Round>,
-    mark: Mark,
     effects: VecDeque<Effect>,
 }
 
@@ -107,10 +120,7 @@ impl Replica {
             quorate: false,
             is_alone: false,
             lowest: false,
-            has_atomic_renames: false,
-            takes_saves: false,
             round: None,
-            mark: Mark::None,
             effects: VecDeque::new(),
         }
     }
@@ -129,24 +139,12 @@ impl Replica {
         self.effects.clear();
     }
 
-    /// Sets whether this node is part of a majority.
+    /// Sets whether this node has quorum, for a replica that is the whole [`App`].
     pub fn set_quorate(&mut self, quorate: bool) {
         self.quorate = quorate;
     }
 
-    /// Legacy daemons remove the target of a rename before they find that its source is not empty, without a new version.
-    /// All members must do the same while one of those is among them.
-    pub(super) fn set_atomic_renames(&mut self, are_atomic: bool) {
-        self.has_atomic_renames = are_atomic;
-    }
-
-    /// A daemon that does not know [`Op::Save`] takes its message for a write that fails. It must fail on all members while
-    /// one of those is among them.
-    pub(super) fn set_takes_saves(&mut self, takes_saves: bool) {
-        self.takes_saves = takes_saves;
-    }
-
-    /// Whether this node is part of a majority.
+    /// What [`Self::set_quorate`] has set.
     #[must_use]
     pub fn is_quorate(&self) -> bool {
         self.quorate
@@ -183,16 +181,95 @@ impl Replica {
         }
     }
 
-    fn apply(&mut self, now: u64, op: &Op, stamp: Stamp, own: Option<u64>) -> Delivery {
+    /// Applies a delivered message by these rules. `is_own`: whether this process has sent it.
+    pub(super) fn apply_message(
+        &mut self,
+        now: u64,
+        message: NormalMessage,
+        is_own: bool,
+        rules: Rules,
+    ) -> Delivery {
+        if !rules.is_quorate {
+            // Another member may have applied the message with quorum; a synchronization will show
+            // that. A lone member must not leave: that would only keep its tree out of the
+            // synchronization with the nodes that it meets next, whose trees may be outdated.
+            return Delivery {
+                result: Err(OpError::Access),
+                ok: self.is_alone,
+            };
+        }
+        let change = match FuseMessage::decode(message.subtype, message.payload) {
+            Ok(change) => change,
+            Err(DecodeError::EmptyPath) => {
+                return Delivery {
+                    result: Err(OpError::Invalid),
+                    ok: true,
+                };
+            }
+            Err(_) => {
+                return Delivery {
+                    result: Err(OpError::Invalid),
+                    ok: false,
+                };
+            }
+        };
+        let op = match change {
+            FuseMessage::Write {
+                path,
+                offset,
+                truncate,
+                data,
+            } => Op::Write {
+                path,
+                offset,
+                data,
+                truncate,
+            },
+            FuseMessage::Save { path, data } => Op::Save { path, data },
+            FuseMessage::Mkdir { path } => Op::Mkdir { path },
+            FuseMessage::Delete { path } => Op::Delete { path },
+            FuseMessage::Rename { from, to } => Op::Rename { from, to },
+            FuseMessage::Create { path } => Op::Create { path },
+            FuseMessage::Mtime { path, mtime } => Op::Mtime { path, mtime },
+            FuseMessage::UnlockRequest { checksum, path } => {
+                self.unlock_request(now, path, checksum);
+                return Delivery {
+                    result: Ok(0),
+                    ok: true,
+                };
+            }
+            FuseMessage::Unlock { checksum, path } => Op::Unlock { path, checksum },
+        };
+        let stamp = Stamp {
+            writer: message.from.node,
+            mtime: message.time,
+        };
+        match self.marked(op, rules.mark) {
+            Some(op) => self.apply(now, &op, stamp, is_own.then_some(message.count), rules),
+            None => Delivery {
+                result: Err(OpError::Exists),
+                ok: true,
+            },
+        }
+    }
+
+    fn apply(
+        &mut self,
+        now: u64,
+        op: &Op,
+        stamp: Stamp,
+        own: Option<u64>,
+        rules: Rules,
+    ) -> Delivery {
         let is_filled = |path| {
             let entry = self.tree.find(path);
             entry.is_some_and(|it| self.tree.has_children(it.inode))
         };
         let outcome = match op {
-            Op::Rename { from, .. } if self.has_atomic_renames && is_filled(from) => {
+            Op::Rename { from, .. } if rules.has_atomic_renames && is_filled(from) => {
                 Outcome::refused(OpError::NotEmpty)
             }
-            Op::Save { .. } if !self.takes_saves => Outcome::refused(OpError::Unsupported),
+            Op::Save { .. } if !rules.takes_saves => Outcome::refused(OpError::Unsupported),
             _ => self.tree.apply(op, stamp),
         };
         tracing::debug!("{op}, from node {}: {:?}", stamp.writer, outcome.result);
@@ -316,11 +393,6 @@ impl Replica {
             }
         }
         Some(op)
-    }
-
-    /// Applies a mark to the next message that is delivered.
-    pub(super) fn mark_next(&mut self, mark: Mark) {
-        self.mark = mark;
     }
 
     fn index(&self) -> MemdbIndex {
@@ -499,76 +571,14 @@ impl App for Replica {
         Ok(())
     }
 
-    fn deliver(
-        &mut self,
-        now: u64,
-        from: MemberId,
-        own: Option<u64>,
-        (subtype, time, payload): (u16, u32, Bytes),
-    ) -> Delivery {
-        let mark = std::mem::take(&mut self.mark);
-        if !self.quorate {
-            // Another member may have applied the message with quorum; a synchronization will show
-            // that. A lone member must not leave: that would only keep its tree out of the
-            // synchronization with the nodes that it meets next, whose trees may be outdated.
-            return Delivery {
-                result: Err(OpError::Access),
-                ok: self.is_alone,
-            };
-        }
-        let message = match FuseMessage::decode(subtype, payload) {
-            Ok(message) => message,
-            Err(DecodeError::EmptyPath) => {
-                return Delivery {
-                    result: Err(OpError::Invalid),
-                    ok: true,
-                };
-            }
-            Err(_) => {
-                return Delivery {
-                    result: Err(OpError::Invalid),
-                    ok: false,
-                };
-            }
+    fn deliver(&mut self, now: u64, message: NormalMessage, is_own: bool) -> Delivery {
+        let rules = Rules {
+            is_quorate: self.quorate,
+            mark: Mark::None,
+            has_atomic_renames: false,
+            takes_saves: false,
         };
-        let op = match message {
-            FuseMessage::Write {
-                path,
-                offset,
-                truncate,
-                data,
-            } => Op::Write {
-                path,
-                offset,
-                data,
-                truncate,
-            },
-            FuseMessage::Save { path, data } => Op::Save { path, data },
-            FuseMessage::Mkdir { path } => Op::Mkdir { path },
-            FuseMessage::Delete { path } => Op::Delete { path },
-            FuseMessage::Rename { from, to } => Op::Rename { from, to },
-            FuseMessage::Create { path } => Op::Create { path },
-            FuseMessage::Mtime { path, mtime } => Op::Mtime { path, mtime },
-            FuseMessage::UnlockRequest { checksum, path } => {
-                self.unlock_request(now, path, checksum);
-                return Delivery {
-                    result: Ok(0),
-                    ok: true,
-                };
-            }
-            FuseMessage::Unlock { checksum, path } => Op::Unlock { path, checksum },
-        };
-        let stamp = Stamp {
-            writer: from.node,
-            mtime: time,
-        };
-        match self.marked(op, mark) {
-            Some(op) => self.apply(now, &op, stamp, own),
-            None => Delivery {
-                result: Err(OpError::Exists),
-                ok: true,
-            },
-        }
+        self.apply_message(now, message, is_own, rules)
     }
 
     fn checksum(&mut self) -> Digest {

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, App, Dfsm, Mode, QUEUE_LIMIT, queue::Waiting};
+use super::{Action, App, Dfsm, Mode, NormalMessage, QUEUE_LIMIT};
 use crate::wire::MemberId;
 
 impl Dfsm {
-    pub(super) fn handle_normal(&mut self, app: &mut impl App, now: u64, message: Waiting) {
+    pub(super) fn handle_normal(&mut self, app: &mut impl App, now: u64, message: NormalMessage) {
         if self.mode == Mode::Synced {
             self.deliver(app, now, message);
             return;
@@ -59,19 +59,11 @@ impl Dfsm {
     }
 
     /// Returns false if the process must leave.
-    pub(super) fn deliver(&mut self, app: &mut impl App, now: u64, message: Waiting) -> bool {
-        let Waiting {
-            from,
-            count,
-            subtype,
-            time,
-            payload,
-            raw,
-        } = message;
-        app.announce(&raw);
-        let own = (from == self.own).then_some(count);
-        let delivery = app.deliver(now, from, own, (subtype, time, payload));
-        if own.is_some() {
+    pub(super) fn deliver(&mut self, app: &mut impl App, now: u64, message: NormalMessage) -> bool {
+        let (from, count, subtype) = (message.from, message.count, message.subtype);
+        let is_own = from == self.own;
+        let delivery = app.deliver(now, message, is_own);
+        if is_own {
             self.actions.push_back(Action::Answer {
                 count,
                 result: delivery.result,

@@ -35,6 +35,23 @@ impl Mode {
     }
 }
 
+/// A message for the [`App`], as it was received.
+#[derive(Clone, Debug)]
+pub struct NormalMessage {
+    /// The sender.
+    pub from: MemberId,
+    /// Its sequence number among the messages of the sender.
+    pub count: u64,
+    /// Its type in the application.
+    pub subtype: u16,
+    /// The sender's clock.
+    pub time: u32,
+    /// Everything after the header.
+    pub payload: Bytes,
+    /// The whole message, with the header.
+    pub raw: Bytes,
+}
+
 /// Result of delivering a message to the [`App`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
@@ -122,9 +139,6 @@ pub trait App {
     /// Handles a message that members without claims ignore; in any mode, in the order of arrival.
     fn note(&mut self, _from: MemberId, _note: Bytes) {}
 
-    /// Called before [`Self::deliver`], with the message as it was sent.
-    fn announce(&mut self, _raw: &[u8]) {}
-
     /// Evaluates the states of all members, in member order; `own` is the index of this process.
     ///
     /// # Errors
@@ -144,16 +158,8 @@ pub trait App {
         Err(Violation("this group has no updates".into()))
     }
 
-    /// Delivers a message in order: subtype, time of the sender, payload.
-    ///
-    /// `own` is its sequence number, if this process sent it.
-    fn deliver(
-        &mut self,
-        now: u64,
-        from: MemberId,
-        own: Option<u64>,
-        message: (u16, u32, Bytes),
-    ) -> Delivery;
+    /// Delivers a message in order. `is_own`: whether this process has sent it.
+    fn deliver(&mut self, now: u64, message: NormalMessage, is_own: bool) -> Delivery;
 
     /// The process is now in sync. Returns messages to send, as subtype and payload.
     fn synced(&mut self, _now: u64) -> Vec<(u16, Bytes)> {

@@ -50,10 +50,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 pub(crate) use self::claims::UPDATE_STEP;
-pub use self::interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation};
+pub use self::interface::{
+    Action, App, Delivery, Evaluation, Mode, NormalMessage, Opening, Violation,
+};
 pub use self::replicated::Replicated;
 use self::{
-    queue::{MessageQueue, Waiting},
+    queue::MessageQueue,
     state_timer::{StateTimer, Verdict},
     verification::{Verification, first_verification},
 };
@@ -105,7 +107,7 @@ pub struct Dfsm {
     /// The last sequence number when messages were last sent again.
     resent_at: u64,
     queue: MessageQueue,
-    sync_queue: VecDeque<Waiting>,
+    sync_queue: VecDeque<NormalMessage>,
     updates: Vec<Bytes>,
     /// See [`Evaluation::updater`].
     updater: Option<MemberId>,
@@ -314,7 +316,7 @@ impl Dfsm {
                 payload,
             } => {
                 let raw = bytes.clone();
-                let waiting = Waiting {
+                let normal = NormalMessage {
                     from,
                     count,
                     subtype,
@@ -322,7 +324,7 @@ impl Dfsm {
                     payload,
                     raw,
                 };
-                return self.handle_normal(app, now, waiting);
+                return self.handle_normal(app, now, normal);
             }
             message => message,
         };

@@ -22,21 +22,7 @@
 
 use std::cmp::Ordering;
 
-use bytes::Bytes;
-
-use crate::wire::MemberId;
-
-/// A queued normal message.
-#[derive(Clone, Debug)]
-pub(super) struct Waiting {
-    pub(super) from: MemberId,
-    pub(super) count: u64,
-    pub(super) subtype: u16,
-    pub(super) time: u32,
-    pub(super) payload: Bytes,
-    /// The whole message, to resend it unchanged.
-    pub(super) raw: Bytes,
-}
+use super::NormalMessage;
 
 /// Compares sequence numbers by the low 32 bits of their difference, taken as signed.
 fn compare(left: u64, right: u64) -> Ordering {
@@ -50,21 +36,22 @@ fn compare(left: u64, right: u64) -> Ordering {
 
 /// Messages sorted by sequence number; equal ones stay in order of arrival.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MessageQueue(Vec<Waiting>);
+pub(super) struct MessageQueue(Vec<NormalMessage>);
 
 impl MessageQueue {
-    pub(super) fn insert(&mut self, message: Waiting) {
-        let after = |queued: &Waiting| compare(queued.count, message.count) != Ordering::Greater;
+    pub(super) fn insert(&mut self, message: NormalMessage) {
+        let after =
+            |queued: &NormalMessage| compare(queued.count, message.count) != Ordering::Greater;
         let at = self.0.partition_point(after);
         self.0.insert(at, message);
     }
 
-    pub(super) fn take(&mut self) -> Vec<Waiting> {
+    pub(super) fn take(&mut self) -> Vec<NormalMessage> {
         std::mem::take(&mut self.0)
     }
 
     /// Puts back the remaining messages, in their previous order.
-    pub(super) fn keep(&mut self, messages: Vec<Waiting>) {
+    pub(super) fn keep(&mut self, messages: Vec<NormalMessage>) {
         self.0 = messages;
     }
 
@@ -79,10 +66,13 @@ impl MessageQueue {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use bytes::Bytes;
 
-    fn message(node: u32, count: u64) -> Waiting {
-        Waiting {
+    use super::*;
+    use crate::wire::MemberId;
+
+    fn message(node: u32, count: u64) -> NormalMessage {
+        NormalMessage {
             from: MemberId { node, pid: 1 },
             count,
             subtype: 1,

@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{BUNDLE_SUBTYPE, Outgoing, Status};
 use crate::{
-    dfsm::{App, Delivery, Evaluation, Opening, Violation},
+    dfsm::{App, Delivery, Evaluation, NormalMessage, Opening, Violation},
     memdb::Digest,
     wire::{MemberId, bundle},
 };
@@ -66,15 +66,10 @@ impl App for Status {
         })
     }
 
-    fn deliver(
-        &mut self,
-        now: u64,
-        from: MemberId,
-        own: Option<u64>,
-        (subtype, _time, payload): (u16, u32, Bytes),
-    ) -> Delivery {
-        if own.is_none()
-            && let Err(discard) = Self::deliver(self, seconds(now), from, subtype, payload)
+    fn deliver(&mut self, now: u64, message: NormalMessage, is_own: bool) -> Delivery {
+        let (from, subtype) = (message.from, message.subtype);
+        if !is_own
+            && let Err(discard) = Self::deliver(self, seconds(now), from, subtype, message.payload)
         {
             tracing::debug!(%from, subtype, "ignored a status message: {discard}");
         }

@@ -37,8 +37,6 @@ use super::{DecodeError, MemberId, Reader};
 
 /// Length of the header that every message starts with.
 pub(crate) const COMMON_HEADER_LEN: usize = 16;
-/// Length of everything before the payload of a normal message.
-pub(crate) const NORMAL_HEADER_LEN: usize = 24;
 /// Length of everything before the payload of all other messages.
 pub(crate) const STATE_HEADER_LEN: usize = 32;
 
@@ -161,13 +159,6 @@ pub enum Message {
 }
 
 impl Message {
-    /// The sequence number of an encoded normal message.
-    pub(crate) fn count_of(message: &[u8]) -> u64 {
-        let field = message.get(COMMON_HEADER_LEN..NORMAL_HEADER_LEN);
-        let field = field.and_then(|field| field.try_into().ok());
-        field.map_or(0, u64::from_le_bytes)
-    }
-
     /// Whether an encoded message is one of those that carry the leader's tree.
     pub(crate) fn is_update(message: &[u8]) -> bool {
         let kind = message.first_chunk().copied().map(u16::from_le_bytes);

@@ -10,16 +10,15 @@ use crate::{
             candidacy::NoElection,
             election::{Candidate, Election, Foreign},
         },
-        replica::Replica,
+        replica::{Replica, Rules},
         session::{Kind, Session},
     },
-    dfsm::{App, Delivery, Evaluation, Opening, Violation},
-    memdb::{Digest, GuestPath},
+    dfsm::{App, Delivery, Evaluation, NormalMessage, Opening, Violation},
+    memdb::{Digest, GuestPath, Tree},
     merge::paths::RECEIPTS,
     numbers::SessionId,
     wire::{
         MemberId,
-        dfsm::Message,
         fuse_msg::subtype,
         note::{Mark, Note, Route},
     },
@@ -136,8 +135,7 @@ impl App for Participant {
     }
 
     fn drops_waiting(&self) -> bool {
-        let session = self.session.as_ref();
-        session.is_some_and(|session| session.legacy().is_empty())
+        self.has_no_legacy()
     }
 
     fn commit(&mut self, now: u64, updates: Vec<Bytes>) -> Result<(), Violation> {
@@ -181,68 +179,24 @@ impl App for Participant {
         self.mark_proven();
     }
 
-    fn announce(&mut self, raw: &[u8]) {
-        if self.drops_waiting() {
-            self.replica.mark_next(Mark::of(raw));
-        }
-        if self.session.as_ref().is_some_and(Session::allows_direct) {
-            self.announced = (Route::of(raw), Message::count_of(raw));
-        }
-    }
-
-    fn deliver(
-        &mut self,
-        now: u64,
-        from: MemberId,
-        own: Option<u64>,
-        message: (u16, u32, Bytes),
-    ) -> Delivery {
-        let (id, kind) = self
-            .session
-            .as_ref()
-            .map_or((SessionId::OUTSIDE, Kind::Minority), |it| (it.id, it.kind));
-        // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
-        // reported before a change that the others commit. The members' notes decide whether it is committed.
-        let is_degraded = self.session.as_ref().is_some_and(Session::is_degraded);
-        let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
-        self.replica
-            .set_quorate(self.admission == Admission::Applied || is_safe);
-        let is_atomic = |it: &Session| it.legacy().is_empty();
-        self.replica
-            .set_atomic_renames(self.session.as_ref().is_some_and(is_atomic));
-        self.replica.set_takes_saves(self.takes_saves());
-        let start = self.version();
-        let before = self.tree().clone();
-        let (route, count) = std::mem::take(&mut self.announced);
-        let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
+    fn deliver(&mut self, now: u64, message: NormalMessage, is_own: bool) -> Delivery {
+        let (from, own) = (message.from, is_own.then_some(message.count));
+        let session = self.session.as_ref();
+        let (route, count) = match session.is_some_and(Session::allows_direct) {
+            true => (Route::of(&message.raw), message.count),
+            false => (Route::Ring, 0),
+        };
+        let route = (message.subtype != subtype::UNLOCK_REQUEST).then_some(route);
         // Whether the writer is known to accept offline changes. Messages from before the session were dropped, and a
         // member sends a caller's change only once it accepts them. An unlock is sent without that wait.
-        let is_accepted =
-            is_degraded || self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
-        let delivery = self.replica.deliver(now, from, own, message);
+        let is_accepted = session.is_some_and(Session::is_degraded)
+            || self.has_no_legacy() && from != self.own && message.subtype != subtype::UNLOCK;
+        let admission = self.admission;
+        let (before, rules) = (self.tree().clone(), self.rules_for(&message, admission));
+        let delivery = self.replica.apply_message(now, message, is_own, rules);
         let version = self.version();
-        if version != start {
-            self.standing.note_work(&before, self.replica.tree());
-            match kind.is_offline() {
-                true => {
-                    let (writer, queue) = (self.names.get(&from.node), &self.merge_queue);
-                    let is_owner = |guest: &GuestPath| {
-                        writer.is_some_and(|name| **name == *guest.node)
-                            || own.is_some() && queue.destroys(guest.id)
-                    };
-                    self.standing.change_offline(id, &before, is_accepted);
-                    self.standing
-                        .note_removals((&before, self.replica.tree()), is_owner);
-                }
-                false => self.standing.change(id, start),
-            }
-            if let Some(receipts) = before.find(RECEIPTS) {
-                self.standing.check_receipts(receipts, self.replica.tree());
-            }
-            let is_pair = |it: &Session| it.kind.is_offline() && it.members().count() == 2;
-            if from == self.own || !self.session.as_ref().is_some_and(is_pair) {
-                self.standing.stop_following(version);
-            }
+        if version != before.version() {
+            self.record_change(&before, from, is_own, is_accepted);
             if let Some(session) = &mut self.session {
                 session.applied(version, from, count);
             }
@@ -261,5 +215,57 @@ impl App for Participant {
 
     fn checksum(&mut self) -> Digest {
         self.replica.checksum()
+    }
+}
+
+impl Participant {
+    /// Whether there is a session, and none of its members is a legacy daemon.
+    fn has_no_legacy(&self) -> bool {
+        self.session().is_some_and(|it| it.legacy().is_empty())
+    }
+
+    fn rules_for(&self, message: &NormalMessage, admission: Admission) -> Rules {
+        // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
+        // reported before a change that the others commit. The members' notes decide whether it is committed.
+        let is_safe = |it: &Session| matches!(it.kind, Kind::Majority(_)) || it.is_degraded();
+        let has_no_legacy = self.has_no_legacy();
+        Rules {
+            is_quorate: admission == Admission::Applied
+                || has_no_legacy && self.session().is_some_and(is_safe),
+            mark: if has_no_legacy {
+                Mark::of(&message.raw)
+            } else {
+                Mark::None
+            },
+            has_atomic_renames: has_no_legacy,
+            takes_saves: self.takes_saves(),
+        }
+    }
+
+    /// Records in the lineage that a message has changed the tree. `is_accepted`: whether its writer is known to accept
+    /// offline changes.
+    fn record_change(&mut self, before: &Tree, from: MemberId, is_own: bool, is_accepted: bool) {
+        let (session, tree) = (self.session.as_ref(), self.replica.tree());
+        let (id, kind) =
+            session.map_or((SessionId::OUTSIDE, Kind::Minority), |it| (it.id, it.kind));
+        self.standing.note_work(before, tree);
+        if kind.is_offline() {
+            let (writer, queue) = (self.names.get(&from.node), &self.merge_queue);
+            let is_owner = |guest: &GuestPath| {
+                writer.is_some_and(|name| **name == *guest.node)
+                    || is_own && queue.destroys(guest.id)
+            };
+            self.standing.change_offline(id, before, is_accepted);
+            self.standing.note_removals((before, tree), is_owner);
+        } else {
+            self.standing.change(id, before.version());
+        }
+        if let Some(receipts) = before.find(RECEIPTS) {
+            self.standing.check_receipts(receipts, tree);
+        }
+        let is_pair = |it: &Session| it.kind.is_offline() && it.members().count() == 2;
+        if from == self.own || !session.is_some_and(is_pair) {
+            self.standing.stop_following(tree.version());
+        }
     }
 }

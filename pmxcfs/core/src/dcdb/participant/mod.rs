@@ -25,7 +25,6 @@ use crate::{
     wire::{
         MemberId,
         lineage::{Activity, Knowledge, OfflineKind, Running},
-        note::Route,
     },
 };
 
@@ -58,8 +57,6 @@ pub(super) struct Participant {
     is_alone: bool,
     /// Whether the members may have got different messages. Their progress then does not count, until the next election.
     doubts_order: bool,
-    /// The route and sequence number of the message that is delivered next.
-    announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
     /// See [`Election::awaited_voters`].
@@ -92,7 +89,6 @@ impl Participant {
             unix: 0,
             is_alone: false,
             doubts_order: false,
-            announced: (Route::Ring, 0),
             election: None,
             elected: None,
             awaited_voters: Vec::new(),
