@@ -13,20 +13,36 @@ use crate::{
     wire::{MemberId, control::Control, direct::Contact, note::Route},
 };
 
+/// What becomes of a change that is delivered outside the session of a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Applied,
+    NoQuorum,
+    /// This member is alone, and still waits for the others to come back. If it applied a change that was under way
+    /// when they left, their tree would undo it. So the change is sent again later.
+    Postponed,
+}
+
+/// A message that has been applied, or has failed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivered {
+    pub(super) from: MemberId,
+    /// Its sequence number, if this process has sent it.
+    pub(super) own: Option<u64>,
+    pub(super) delivery: Delivery,
+    pub(super) admission: Admission,
+    /// The version of the tree after it.
+    pub(super) version: TreeVersion,
+    /// How the members report the change to its writer; `None` if no caller waits for the message.
+    pub(super) route: Option<Route>,
+}
+
 /// What has happened, in order.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     /// A change, the sequence number of its proposal if this process made it, and the tree after it.
     Applied(Change, Option<u64>, Box<Tree>),
-    /// A message has been applied, or has failed, on the tree of this version.
-    Delivered {
-        from: MemberId,
-        own: Option<u64>,
-        delivery: Delivery,
-        version: TreeVersion,
-        /// How the members report the change to its writer; `None` if no caller waits for the message.
-        route: Option<Route>,
-    },
+    Delivered(Delivered),
     /// The working tree was replaced. See [`SetAside`](super::lineage::SetAside) for the other fields.
     Replaced {
         tree: Box<Tree>,

@@ -8,7 +8,11 @@ use super::{
     readiness::AwaitedMerges,
 };
 use crate::{
-    dcdb::{event::Event, participant::Participant},
+    dcdb::{
+        event::{Admission, Delivered, Event},
+        lineage::candidacy::Condition,
+        participant::{Call, Context},
+    },
     dfsm::{Action, Dfsm, Mode},
     layout::BACKUP_REQUEST,
     memdb::{Change, Tree},
@@ -17,12 +21,39 @@ use crate::{
 };
 
 impl Committer {
-    /// Gives the state machine an input, and follows what that leads to.
-    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm, &mut Participant)) {
-        let knowledge = self.up_to_date.knowledge(&self.member, &self.disk);
-        self.member.participant.set_knowledge(knowledge);
-        self.member.participant.set_time(now.unix);
-        input(&mut self.member.dfsm, &mut self.member.participant);
+    /// Gives the state machine an input, and handles the events and actions that result.
+    ///
+    /// Handling an event can lead here again, through [`Self::handle_control`] or [`Self::switch_session`]. There is
+    /// only one queue, so the inner call also takes the events that the outer one has left, before its own. That keeps
+    /// all events in the order in which they have happened.
+    pub(super) fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm, &mut Call<'_>)) {
+        self.drive_admitting(now, self.member.admission(false), input);
+    }
+
+    /// Like [`Self::drive`], for an input that may have to postpone the changes which it delivers.
+    pub(super) fn drive_admitting(
+        &mut self,
+        now: Now,
+        admission: Admission,
+        input: impl FnOnce(&mut Dfsm, &mut Call<'_>),
+    ) {
+        let context = Context {
+            unix: now.unix,
+            admission,
+            condition: Condition {
+                is_slow: self.liveness.lease.is_on_probation(),
+                activity: self.activity_at_last_message,
+                knowledge: self.up_to_date.knowledge(&self.member, &self.disk),
+            },
+        };
+        let participant = &mut self.member.participant;
+        input(
+            &mut self.member.dfsm,
+            &mut Call {
+                participant,
+                context,
+            },
+        );
         if self.mode() != Mode::Synced {
             self.member.phase = Phase::Outside;
         }
@@ -38,25 +69,7 @@ impl Committer {
     fn follow(&mut self, now: Now, event: Event) {
         match event {
             Event::Applied(change, own, tree) => self.applied(change, own, *tree),
-            Event::Delivered {
-                from,
-                own,
-                delivery,
-                version,
-                route,
-            } => {
-                self.view.delivered(&self.member, from, version);
-                if self.awaited_merges.has_node(from.node) {
-                    self.callers.moved(now.at);
-                }
-                self.reports
-                    .note_delivery(now.at, from, route, version, &self.member);
-                if let Some(count) = own {
-                    let (member, out) = (&self.member, &mut self.out);
-                    self.callers
-                        .delivered(now.at, member, count, delivery.result, version, out);
-                }
-            }
+            Event::Delivered(event) => self.delivered(now.at, &event),
             Event::Replaced {
                 tree,
                 warning,
@@ -147,6 +160,16 @@ impl Committer {
         }
         let ticket = own.and_then(|count| self.callers.ticket(count));
         self.view.applied(change, ticket, tree);
+    }
+
+    fn delivered(&mut self, now: Instant, event: &Delivered) {
+        let (member, from, version) = (&self.member, event.from, event.version);
+        self.view.delivered(member, from, version);
+        if self.awaited_merges.has_node(from.node) {
+            self.callers.moved(now);
+        }
+        (self.reports).note_delivery(now, from, event.route, version, member);
+        self.callers.delivered(now, member, event, &mut self.out);
     }
 
     /// See [`Event::Ended`].

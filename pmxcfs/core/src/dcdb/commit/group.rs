@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Mcast, backoff::Backoff, pieces::Pieces};
 use crate::{
     dcdb::participant::Participant,
-    dfsm::{App as _, Dfsm},
+    dfsm::Dfsm,
     group::{
         McastError,
         retry::{self, Busy},

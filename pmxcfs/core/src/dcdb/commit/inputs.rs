@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     dcdb::{ProposeError, StorageError, participant::Participant},
-    dfsm::{App as _, Mode},
+    dfsm::Mode,
     group::NodeList,
     memdb::{Op, is_lock_path},
     numbers::TreeVersion,
@@ -179,7 +179,6 @@ impl Committer {
         self.too_old.handle_ring(&quorum.ring);
         self.member.participant.set_ring(quorum.ring.clone());
         self.member.quorum = quorum;
-        self.member.admit(false);
         if !self.member.quorum.is_quorate {
             self.member.is_ready = false;
             self.callers.abort_delivered(&mut self.out);
@@ -289,11 +288,9 @@ impl Committer {
         };
         self.member.participant.retain_continuous(stays);
         self.pieces.forget();
-        self.member.admit(is_alone);
-        self.drive(now, |dfsm, app| {
+        self.drive_admitting(now, self.member.admission(is_alone), |dfsm, app| {
             dfsm.handle_membership(app, now.steady, members, !joined.is_empty());
         });
-        self.member.admit(false);
     }
 
     /// A message of the group.
@@ -325,24 +322,15 @@ impl Committer {
             }
         }
         // The message may start a synchronization, and so need this member's claim.
-        self.describe(now);
-        self.member.admit(self.member.is_alone_and_inactive());
-        self.drive(now, |dfsm, app| {
-            dfsm.handle_message(app, now.steady, from, &message)
-        });
-        self.member.admit(false);
-    }
-
-    /// Sets what the next claim says about this member.
-    fn describe(&mut self, now: Now) {
-        let activity = Activity {
+        self.activity_at_last_message = Activity {
             is_serving: self.member.is_ready,
             is_merging: self.expects_changes(now),
             is_withholding: self.view.is_withheld(),
         };
-        self.member
-            .participant
-            .describe(self.liveness.lease.is_on_probation(), activity);
+        let admission = self.member.admission(self.member.is_alone_and_inactive());
+        self.drive_admitting(now, admission, |dfsm, app| {
+            dfsm.handle_message(app, now.steady, from, &message)
+        });
     }
 
     /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
@@ -428,7 +416,7 @@ impl Committer {
             return;
         }
         self.settle(now);
-        self.drive(now, |_, app| app.switch_session());
+        self.drive(now, |_, app| app.participant.switch_session(&app.context));
         let is_own = from == self.member.own();
         if !degrades {
             let text = "a majority of the nodes stores the changes again";

@@ -6,11 +6,12 @@ use super::{QuorumState, sequence::Sequence};
 use crate::{
     dcdb::{
         ProposeError, StorageError,
+        event::Admission,
         lineage::{Standing, election::Votes},
-        participant::{Admission, Participant},
+        participant::Participant,
         session::{Kind, Session},
     },
-    dfsm::{App as _, Dfsm, Mode},
+    dfsm::{Dfsm, Mode},
     group::{NodeInfo, NodeList},
     memdb::Tree,
     merge::MergeQueue,
@@ -227,13 +228,13 @@ impl Member {
         node.map_or_else(|| format!("node {id}"), |node| node.name.clone())
     }
 
-    pub(super) fn admit(&mut self, is_postponed: bool) {
-        let admission = match (self.quorum.is_quorate, is_postponed) {
+    /// What becomes of a change that is delivered now. `postpones`: see [`Admission::Postponed`].
+    pub(super) fn admission(&self, postpones: bool) -> Admission {
+        match (self.quorum.is_quorate, postpones) {
             (false, _) => Admission::NoQuorum,
             (true, true) => Admission::Postponed,
             (true, false) => Admission::Applied,
-        };
-        self.participant.admit(admission);
+        }
     }
 
     /// Whether changes are accepted; they may have to wait. `trouble`: that of the disk.

@@ -124,8 +124,12 @@ use super::{
 pub use crate::timing::PROPOSE_LIMIT;
 pub use crate::wire::direct::Endpoint;
 use crate::{
-    cluster_id::ClusterId, dfsm::Mode, memdb::Tree, merge::MergeQueue, timing::BUSY_TICK,
-    wire::MemberId,
+    cluster_id::ClusterId,
+    dfsm::Mode,
+    memdb::Tree,
+    merge::MergeQueue,
+    timing::BUSY_TICK,
+    wire::{MemberId, lineage::Activity},
 };
 
 /// The commit rules of one node.
@@ -146,6 +150,9 @@ pub struct Committer {
     too_old: TooOldNodes,
     id_writer: Option<IdWriter>,
     pulse: Pulse,
+    /// For this member's claim. One that is sent always answers a message, so its activity is current. But a member that is
+    /// left alone elects itself without a message, and so with these older values.
+    activity_at_last_message: Activity,
     out: Outputs,
 }
 
@@ -175,6 +182,7 @@ impl Committer {
             too_old: TooOldNodes::default(),
             id_writer: None,
             pulse: Pulse::new(now.at),
+            activity_at_last_message: Activity::default(),
             out: Outputs::default(),
         }
     }

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use super::pace::Pace;
 use crate::{
     dcdb::participant::Participant,
-    dfsm::App as _,
     timing::RESEND_AFTER,
     wire::{
         MemberId,

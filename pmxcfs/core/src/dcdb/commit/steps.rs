@@ -266,7 +266,8 @@ impl Committer {
         let is_awaited = !is_adopted && self.callers.last_version() > Some(self.view.version());
         let shown = is_awaited.then(|| self.view.tree().clone());
         self.drive(now, |_, app| {
-            app.open_offline(kind, now.steady, shown.as_ref())
+            app.participant
+                .open_offline(kind, now.steady, now.unix, shown.as_ref())
         });
         if !is_whole && !self.member.is_degraded() {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \

@@ -41,11 +41,16 @@ pub(in crate::dcdb) struct Candidacy {
     pub(in crate::dcdb) continuous_members: Vec<u32>,
     /// A minority's session that has ended with unproven changes of this tree, and its [`Claim::reports`].
     pub(in crate::dcdb) reports: Option<(SessionId, Vec<(u32, TreeVersion)>)>,
+    /// See [`Claim::ring`].
+    pub(in crate::dcdb) ring: Vec<u32>,
+}
+
+/// The part of a claim that the committer knows: what this member is doing at present.
+#[derive(Clone, Debug)]
+pub(in crate::dcdb) struct Condition {
     /// See [`Claim::is_slow`].
     pub(in crate::dcdb) is_slow: bool,
     pub(in crate::dcdb) activity: Activity,
-    /// See [`Claim::ring`].
-    pub(in crate::dcdb) ring: Vec<u32>,
     /// Without the record, which is part of the [`Standing`].
     pub(in crate::dcdb) knowledge: Knowledge,
 }
@@ -81,12 +86,13 @@ impl Candidacy {
         session: SessionId,
         tree: &Tree,
         standing: &Standing,
+        condition: &Condition,
     ) -> Elected {
         let lineage = &standing.lineage;
         Elected {
             session,
             leader: Leader {
-                claim: Some(self.claim(tree, standing)),
+                claim: Some(self.claim(tree, standing, condition)),
                 ..Leader::default()
             },
             cluster: lineage.cluster,
@@ -101,7 +107,12 @@ impl Candidacy {
         lineage.term.is_none() || nodes.any(|node| !lineage.nodes.contains(node))
     }
 
-    pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
+    pub(in crate::dcdb) fn claim(
+        &mut self,
+        tree: &Tree,
+        standing: &Standing,
+        condition: &Condition,
+    ) -> Claim {
         // The increment of SplitMix64, which keeps the nonces of two processes from coinciding.
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let root = tree.root();
@@ -133,8 +144,8 @@ impl Candidacy {
                 Some((id, reports)) if standing.unproven_session() == Some(*id) => reports.clone(),
                 _ => Vec::new(),
             },
-            is_slow: self.is_slow,
-            activity: self.activity,
+            is_slow: condition.is_slow,
+            activity: condition.activity,
             departure: standing.departure().cloned(),
             index: None,
             running: Running::default(),
@@ -142,7 +153,7 @@ impl Candidacy {
             knowledge: Knowledge {
                 companions: standing.record().map(|it| it.companions.clone()),
                 majority: standing.record().and_then(|it| it.majority),
-                ..self.knowledge
+                ..condition.knowledge
             },
         }
     }

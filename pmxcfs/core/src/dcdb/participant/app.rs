@@ -1,16 +1,17 @@
-//! What the state machine asks of the participant: the steps of a synchronization, notes, and the delivery of changes.
+//! The participant as the application of the state machine: the steps of a synchronization, notes, and the delivery of
+//! changes.
 
 use bytes::Bytes;
 
-use super::{Admission, Participant};
+use super::{Context, Participant};
 use crate::{
     dcdb::{
-        event::Event,
+        event::{Admission, Delivered, Event},
         lineage::{
             candidacy::NoElection,
             election::{Candidate, Election, Foreign},
         },
-        replica::{Replica, Rules},
+        replica::Rules,
         session::{Kind, Session},
     },
     dfsm::{App, Delivery, Evaluation, NormalMessage, Opening, Violation},
@@ -20,45 +21,55 @@ use crate::{
     wire::{
         MemberId,
         fuse_msg::subtype,
+        lineage::Claim,
         note::{Mark, Note, Route},
     },
 };
 
-impl App for Participant {
-    const PROTOCOL: u32 = Replica::PROTOCOL;
+/// The participant, as the state machine sees it during one input.
+pub(in crate::dcdb) struct Call<'a> {
+    pub(in crate::dcdb) participant: &'a mut Participant,
+    pub(in crate::dcdb) context: Context,
+}
+
+impl App for Call<'_> {
+    const PROTOCOL: u32 = Participant::PROTOCOL;
 
     fn verifies(&self) -> bool {
-        self.replica.verifies()
+        self.participant.replica.verifies()
     }
 
     fn membership(&mut self, members: &[MemberId], lowest: bool) {
-        self.events.push_back(Event::Ended);
-        self.end_session();
-        (self.is_alone, self.doubts_order) = (members.len() == 1, false);
-        self.replica.membership(members, lowest);
+        let participant = &mut *self.participant;
+        participant.events.push_back(Event::Ended);
+        participant.end_session();
+        (participant.is_alone, participant.doubts_order) = (members.len() == 1, false);
+        participant.replica.membership(members, lowest);
     }
 
     fn state(&mut self, now: u64) -> Bytes {
-        let blob = self.replica.state(now);
-        self.take_effects();
+        let participant = &mut *self.participant;
+        let blob = participant.replica.state(now);
+        participant.take_effects(self.context.unix);
         blob
     }
 
     fn claim(&mut self, now: u64) -> Option<Bytes> {
-        if self.session.is_some() || self.election.is_some() {
-            self.events.push_back(Event::Ended);
+        let participant = &mut *self.participant;
+        if participant.session.is_some() || participant.election.is_some() {
+            participant.events.push_back(Event::Ended);
         }
-        self.end_session();
-        self.doubts_order = false;
-        self.return_to_base(now);
-        self.candidacy.activity.is_merging |= self.merge_queue.has_changes();
-        let mut claim = self.candidacy.claim(self.replica.tree(), &self.standing);
-        (claim.index, claim.running) = (self.replica.index_digest(), self.running());
+        participant.end_session();
+        participant.doubts_order = false;
+        participant.return_to_base(now, self.context.unix);
+        let mut claim = participant.new_claim(&self.context);
+        (claim.index, claim.running) = (participant.replica.index_digest(), participant.running());
+        claim.activity.is_merging |= participant.merge_queue.has_changes();
         Some(claim.encode())
     }
 
     fn state_digests(&self, _: &[(MemberId, Opening)]) -> Option<Vec<Digest>> {
-        self.election.as_ref()?.state_digests()
+        self.participant.election.as_ref()?.state_digests()
     }
 
     fn state_among(
@@ -67,27 +78,32 @@ impl App for Participant {
         openings: &[(MemberId, Opening)],
         own: usize,
     ) -> Result<Option<Bytes>, Violation> {
+        let participant = &mut *self.participant;
         let election = match Election::decode(openings) {
             Ok(election) => election,
             Err(NoElection::Malformed(violation)) => return Err(violation),
             Err(NoElection::TooOld(old)) => {
-                self.events.push_back(Event::TooOld(old));
+                participant.events.push_back(Event::TooOld(old));
                 return Ok(None);
             }
         };
         if let Some(foreign) = election.foreign(own) {
-            return Err(self.refuse(foreign == Foreign::Tied));
+            return Err(participant.refuse(foreign == Foreign::Tied));
         }
-        let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
+        let (tree, queue) = (participant.replica.tree(), &mut participant.merge_queue);
         if election.overrules(own)
-            && let Some((shown, aside)) =
-                (self.standing).withdraw_unshown(tree, (&election, own), queue, self.unix)
+            && let Some((shown, aside)) = (participant.standing).withdraw_unshown(
+                tree,
+                (&election, own),
+                queue,
+                self.context.unix,
+            )
         {
-            self.rewind(shown, aside, now);
+            participant.rewind(shown, aside, now);
         }
-        let state = election.present(own, &mut self.replica, openings, now);
-        self.take_effects();
-        self.election = Some(election);
+        let state = election.present(own, &mut participant.replica, openings, now);
+        participant.take_effects(self.context.unix);
+        participant.election = Some(election);
         state.map(Some)
     }
 
@@ -97,16 +113,17 @@ impl App for Participant {
         states: &[(MemberId, Bytes)],
         own: usize,
     ) -> Result<Evaluation, Violation> {
-        let Some(election) = self.election.take() else {
+        let participant = &mut *self.participant;
+        let Some(election) = participant.election.take() else {
             return Err(Violation("states without an election".into()));
         };
         let sender = |leader, synced: &[bool]| election.sender(leader, synced);
-        let mut evaluation = self.replica.compare(states, own, sender)?;
-        let Some((leader, index)) = self.replica.leader() else {
+        let mut evaluation = participant.replica.compare(states, own, sender)?;
+        let Some((leader, index)) = participant.replica.leader() else {
             return Err(Violation("a synchronization without a leader".into()));
         };
-        if election.is_stray(own, self.replica.tree(), index) {
-            return Err(self.refuse(false));
+        if election.is_stray(own, participant.replica.tree(), index) {
+            return Err(participant.refuse(false));
         }
         let leader = states
             .iter()
@@ -116,7 +133,7 @@ impl App for Participant {
         evaluation.updater = states
             .get(sender(leader, &evaluation.synced))
             .map(|it| it.0);
-        let name = self
+        let name = participant
             .names
             .get(&node)
             .cloned()
@@ -126,62 +143,73 @@ impl App for Participant {
             false => "all nodes have the same files",
         };
         tracing::info!("election: the files of {name} lead, at version {version}: {reason}");
-        self.conclude(&election, leader, &evaluation.synced, own);
-        if self.drops_waiting() {
+        participant.conclude(&election, leader, &evaluation.synced, own);
+        if participant.has_no_legacy() {
             let keeps_tree = evaluation.synced.get(own) == Some(&true);
-            self.events.push_back(Event::Dropped { keeps_tree });
+            participant.events.push_back(Event::Dropped { keeps_tree });
         }
         Ok(evaluation)
     }
 
     fn drops_waiting(&self) -> bool {
-        self.has_no_legacy()
+        self.participant.has_no_legacy()
     }
 
     fn commit(&mut self, now: u64, updates: Vec<Bytes>) -> Result<(), Violation> {
-        self.replica.commit(now, updates)?;
-        self.take_effects();
+        let participant = &mut *self.participant;
+        participant.replica.commit(now, updates)?;
+        participant.take_effects(self.context.unix);
         Ok(())
     }
 
     fn synced(&mut self, _now: u64) -> Vec<(u16, Bytes)> {
-        if self.is_alone {
-            let claim = self.candidacy.claim(self.replica.tree(), &self.standing);
+        let participant = &mut *self.participant;
+        if participant.is_alone {
+            let claim = participant.new_claim(&self.context);
             let claim = Candidate::Claim(claim.into());
-            self.conclude(&Election::new(vec![(self.own, claim)]), 0, &[true], 0);
+            participant.conclude(
+                &Election::new(vec![(participant.own, claim)]),
+                0,
+                &[true],
+                0,
+            );
         }
-        self.begin(Event::Began);
+        participant.begin(Event::Began, self.context.unix);
         Vec::new()
     }
 
     fn note(&mut self, from: MemberId, note: Bytes) {
+        let participant = &mut *self.participant;
         // Notes that cannot be decoded are ignored: they may be from a later release.
-        match (Note::decode(note), &mut self.session) {
-            (Ok(Note::Refused), _) => self.events.push_back(Event::Foreign(from)),
-            (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
-            (Ok(Note::Ack { .. } | Note::Poll { .. }), _) if self.doubts_order => {}
+        match (Note::decode(note), &mut participant.session) {
+            (Ok(Note::Refused), _) => participant.events.push_back(Event::Foreign(from)),
+            (Ok(Note::Control(it)), _) => participant.events.push_back(Event::Control(from, it)),
+            (Ok(Note::Ack { .. } | Note::Poll { .. }), _) if participant.doubts_order => {}
             (Ok(Note::Contact { session, contact }), Some(own)) if session == own.id => {
-                self.events.push_back(Event::Contact(from, contact));
+                participant.events.push_back(Event::Contact(from, contact));
             }
             (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
                 own.prove(version);
-                self.events.push_back(Event::Polled(from, version));
+                participant.events.push_back(Event::Polled(from, version));
             }
             // Several members may ask, and the first note decides.
             (Ok(Note::Switch { session, degrades }), Some(own))
                 if session == own.id && degrades != own.has_fewer_copies() =>
             {
-                self.events.push_back(Event::Switch { from, degrades });
+                participant
+                    .events
+                    .push_back(Event::Switch { from, degrades });
             }
             (Ok(note), Some(session)) => session.handle(from, &note),
             _ => {}
         }
-        self.mark_proven();
+        participant.mark_proven();
     }
 
     fn deliver(&mut self, now: u64, message: NormalMessage, is_own: bool) -> Delivery {
+        let participant = &mut *self.participant;
         let (from, own) = (message.from, is_own.then_some(message.count));
-        let session = self.session.as_ref();
+        let session = participant.session.as_ref();
         let (route, count) = match session.is_some_and(Session::allows_direct) {
             true => (Route::of(&message.raw), message.count),
             false => (Route::Ring, 0),
@@ -190,31 +218,39 @@ impl App for Participant {
         // Whether the writer is known to accept offline changes. Messages from before the session were dropped, and a
         // member sends a caller's change only once it accepts them. An unlock is sent without that wait.
         let is_accepted = session.is_some_and(Session::is_degraded)
-            || self.has_no_legacy() && from != self.own && message.subtype != subtype::UNLOCK;
-        let admission = self.admission;
-        let (before, rules) = (self.tree().clone(), self.rules_for(&message, admission));
-        let delivery = self.replica.apply_message(now, message, is_own, rules);
-        let version = self.version();
+            || participant.has_no_legacy()
+                && from != participant.own
+                && message.subtype != subtype::UNLOCK;
+        let admission = self.context.admission;
+        let (before, rules) = (
+            participant.tree().clone(),
+            participant.rules_for(&message, admission),
+        );
+        let delivery = participant
+            .replica
+            .apply_message(now, message, is_own, rules);
+        let version = participant.version();
         if version != before.version() {
-            self.record_change(&before, from, is_own, is_accepted);
-            if let Some(session) = &mut self.session {
+            participant.record_change(&before, from, is_own, is_accepted);
+            if let Some(session) = &mut participant.session {
                 session.applied(version, from, count);
             }
-            self.mark_proven();
+            participant.mark_proven();
         }
-        self.take_effects();
-        self.events.push_back(Event::Delivered {
+        participant.take_effects(self.context.unix);
+        participant.events.push_back(Event::Delivered(Delivered {
             from,
             own,
             delivery,
+            admission,
             version,
             route,
-        });
+        }));
         delivery
     }
 
     fn checksum(&mut self) -> Digest {
-        self.replica.checksum()
+        self.participant.replica.checksum()
     }
 }
 
@@ -222,6 +258,10 @@ impl Participant {
     /// Whether there is a session, and none of its members is a legacy daemon.
     fn has_no_legacy(&self) -> bool {
         self.session().is_some_and(|it| it.legacy().is_empty())
+    }
+
+    fn new_claim(&mut self, context: &Context) -> Claim {
+        (self.candidacy).claim(self.replica.tree(), &self.standing, &context.condition)
     }
 
     fn rules_for(&self, message: &NormalMessage, admission: Admission) -> Rules {

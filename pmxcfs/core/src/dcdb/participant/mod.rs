@@ -5,11 +5,12 @@ mod app;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+pub(super) use self::app::Call;
 use super::{
-    event::Event,
+    event::{Admission, Event},
     lineage::{
         OfflinePeers, SetAside, Standing,
-        candidacy::{Candidacy, Elected},
+        candidacy::{Candidacy, Condition, Elected},
         election::{Election, Votes},
         ledger,
         record::Record,
@@ -18,24 +19,24 @@ use super::{
     session::{Kind, Session},
 };
 use crate::{
-    dfsm::Violation,
+    dfsm::{App as _, Violation},
     memdb::{Digest, Tree},
-    merge::{Context, MergeQueue, Step},
+    merge::{self, MergeQueue, Step},
     numbers::{SessionId, TreeVersion},
     wire::{
         MemberId,
-        lineage::{Activity, Knowledge, OfflineKind, Running},
+        lineage::{OfflineKind, Running},
     },
 };
 
-/// What becomes of a change that is delivered outside the session of a majority.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
-    Applied,
-    NoQuorum,
-    /// This member is alone, and still waits for the others to come back. If it applied a change that was under way
-    /// when they left, their tree would undo it. So the change is sent again later.
-    Postponed,
+/// What holds during one input of the state machine.
+#[derive(Clone, Debug)]
+pub(super) struct Context {
+    /// Seconds since 1970.
+    pub(super) unix: u32,
+    pub(super) admission: Admission,
+    /// For a claim that the input leads to.
+    pub(super) condition: Condition,
 }
 
 #[derive(Clone, Debug)]
@@ -51,9 +52,6 @@ pub(super) struct Participant {
     names: BTreeMap<u32, String>,
     /// The guests that run on this host.
     guests: BTreeSet<u32>,
-    admission: Admission,
-    /// Seconds since 1970.
-    unix: u32,
     is_alone: bool,
     /// Whether the members may have got different messages. Their progress then does not count, until the next election.
     doubts_order: bool,
@@ -64,6 +62,9 @@ pub(super) struct Participant {
 }
 
 impl Participant {
+    /// See [`App::PROTOCOL`](crate::dfsm::App::PROTOCOL).
+    pub(super) const PROTOCOL: u32 = Replica::PROTOCOL;
+
     /// `seed`: differs from that of every other process.
     pub(super) fn new(
         replica: Replica,
@@ -85,8 +86,6 @@ impl Participant {
             own: MemberId { node: 0, pid: 0 },
             names: BTreeMap::new(),
             guests: BTreeSet::new(),
-            admission: Admission::NoQuorum,
-            unix: 0,
             is_alone: false,
             doubts_order: false,
             election: None,
@@ -149,7 +148,7 @@ impl Participant {
         &mut self.merge_queue
     }
 
-    pub(super) fn next_merge_step(&mut self, context: &Context) -> Step {
+    pub(super) fn next_merge_step(&mut self, context: &merge::Context) -> Step {
         self.merge_queue.next(self.replica.tree(), context)
     }
 
@@ -185,26 +184,6 @@ impl Participant {
         };
         let guests = self.guests.iter().copied().filter(is_here);
         self.standing.running(tree, guests.collect())
-    }
-
-    pub(super) fn set_time(&mut self, unix: u32) {
-        self.unix = unix;
-    }
-
-    pub(super) fn admission(&self) -> Admission {
-        self.admission
-    }
-
-    pub(super) fn admit(&mut self, admission: Admission) {
-        self.admission = admission;
-    }
-
-    pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
-        (self.candidacy.is_slow, self.candidacy.activity) = (is_slow, activity);
-    }
-
-    pub(super) fn set_knowledge(&mut self, knowledge: Knowledge) {
-        self.candidacy.knowledge = knowledge;
     }
 
     pub(super) fn set_record(&mut self, record: Option<Record>) {
@@ -264,7 +243,7 @@ impl Participant {
 
     /// Ends the session, and begins its [successor](Session::successor). All members have the same tree at this point
     /// in the order, so each is its own leader.
-    pub(super) fn switch_session(&mut self) {
+    pub(super) fn switch_session(&mut self, context: &Context) {
         let Some(session) = self.session.as_ref().filter(|_| self.elected.is_none()) else {
             return;
         };
@@ -275,11 +254,11 @@ impl Participant {
         };
         self.events.push_back(Event::Ended);
         self.end_session();
-        let elected = self
-            .candidacy
-            .succeed(id, self.replica.tree(), &self.standing);
+        let elected =
+            self.candidacy
+                .succeed(id, self.replica.tree(), &self.standing, &context.condition);
         (self.session, self.elected) = (Some(successor), Some(elected));
-        self.begin(Event::Switched);
+        self.begin(Event::Switched, context.unix);
     }
 
     /// This process is out of the group.
@@ -295,9 +274,15 @@ impl Participant {
     }
 
     /// This session accepts changes without a majority of the copies. See [`Standing::open_offline`].
-    pub(super) fn open_offline(&mut self, kind: OfflineKind, now: u64, shown: Option<&Tree>) {
+    pub(super) fn open_offline(
+        &mut self,
+        kind: OfflineKind,
+        now: u64,
+        unix: u32,
+        shown: Option<&Tree>,
+    ) {
         if self.standing.has_local_changes() {
-            self.return_to_base(now);
+            self.return_to_base(now, unix);
         }
         let session = self.session.as_ref().map_or(SessionId::OUTSIDE, |it| it.id);
         let members = self.session.iter().flat_map(Session::members);
@@ -341,9 +326,9 @@ impl Participant {
         self.standing.close_offline();
     }
 
-    fn return_to_base(&mut self, now: u64) {
+    fn return_to_base(&mut self, now: u64, unix: u32) {
         let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
-        if let Some((base, aside)) = self.standing.return_to_base(tree, queue, self.unix) {
+        if let Some((base, aside)) = self.standing.return_to_base(tree, queue, unix) {
             self.rewind(base, aside, now);
         }
     }
@@ -391,7 +376,7 @@ impl Participant {
     }
 
     /// This member has the leader's tree.
-    fn begin(&mut self, event: fn(TreeVersion) -> Event) {
+    fn begin(&mut self, event: fn(TreeVersion) -> Event, unix: u32) {
         let version = self.version();
         let (Some(mut elected), Some(session)) = (self.elected.take(), &mut self.session) else {
             return;
@@ -401,7 +386,7 @@ impl Participant {
         let in_use = &mut elected.leader.in_use;
         in_use.used.guests.extend(&self.guests);
         self.merge_queue
-            .leave_running(in_use, self.replica.tree(), &self.names, self.unix);
+            .leave_running(in_use, self.replica.tree(), &self.names, unix);
         let peers = match session.legacy() {
             _ if !session.kind.is_offline() || session.is_alone() => OfflinePeers::None,
             [] => OfflinePeers::Current,
@@ -439,14 +424,14 @@ impl Participant {
     }
 
     /// Turns the effects of the replica into events.
-    fn take_effects(&mut self) {
+    fn take_effects(&mut self, unix: u32) {
         while let Some(effect) = self.replica.poll_effect() {
             let event = match effect {
                 Effect::Applied { change, own } => {
                     Event::Applied(change, own, self.tree().clone().into())
                 }
                 Effect::Replaced { old, new, diverged } => {
-                    self.replaced(&old, new, diverged);
+                    self.replaced(&old, new, diverged, unix);
                     continue;
                 }
                 Effect::Conf { reload } => Event::Conf { reload },
@@ -456,12 +441,12 @@ impl Participant {
         }
     }
 
-    fn replaced(&mut self, old: &Tree, new: Box<Tree>, is_doubtful: bool) {
+    fn replaced(&mut self, old: &Tree, new: Box<Tree>, is_doubtful: bool, unix: u32) {
         let leader = self.elected.as_ref().map(|elected| elected.leader.clone());
         let (leader, queue) = (leader.unwrap_or_default(), &mut self.merge_queue);
         let aside = self
             .standing
-            .replace((old, &new), &leader, is_doubtful, queue, self.unix);
+            .replace((old, &new), &leader, is_doubtful, queue, unix);
         self.candidacy.continuous_members.clear();
         self.report_replaced(new, aside);
     }

@@ -22,7 +22,11 @@ pub(super) use self::{
 };
 use super::{Output, Outputs, Severity, Ticket, member::Member};
 use crate::{
-    dcdb::{ProposeError, SyncSchedule, participant::Admission, sync_schedule},
+    dcdb::{
+        ProposeError, SyncSchedule,
+        event::{Admission, Delivered},
+        sync_schedule,
+    },
     memdb::{Op, OpError},
     numbers::TreeVersion,
     timing::{LATE_CHANGE, PROPOSE_LIMIT, SYNCED_AFTER},
@@ -388,16 +392,19 @@ impl Callers {
         }
     }
 
-    /// A message of this process was applied, or has failed, on the tree of this version.
+    /// If this process has sent the message, makes its caller wait for the confirmation, unless the change must fail or be
+    /// sent again.
     pub(super) fn delivered(
         &mut self,
         now: Instant,
         member: &Member,
-        count: u64,
-        result: Result<u32, OpError>,
-        version: TreeVersion,
+        event: &Delivered,
         out: &mut Outputs,
     ) {
+        let (result, version) = (event.delivery.result, event.version);
+        let Some(count) = event.own else {
+            return;
+        };
         let lost = self.sent.range(..count).count();
         if lost > 0 && member.dfsm.is_in_order(count) {
             let text =
@@ -418,9 +425,7 @@ impl Callers {
             return self.reply(proposal.who, Err(error), out);
         }
         // No member has applied a save that one of them does not know. The next attempt decides what its caller gets.
-        if member.participant.admission() == Admission::Postponed
-            || result == Err(OpError::Unsupported)
-        {
+        if event.admission == Admission::Postponed || result == Err(OpError::Unsupported) {
             return self.park_before_unsent(proposal);
         }
         let mut unsynced_for = SYNCED_AFTER;

@@ -41,7 +41,7 @@ use self::transcript::Transcript;
 use super::*;
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},
-    dfsm::{App as _, Dfsm},
+    dfsm::Dfsm,
     group::{McastError, NodeInfo, NodeList},
     memdb::{Op, Stamp},
     wire::{
