@@ -169,12 +169,19 @@ mod tests {
 
     use super::*;
     use crate::cluster::drive;
-    use pmxcfs_core::memdb::Tree;
+    use pmxcfs_core::{dcdb::commit::Setup, memdb::Tree};
 
     #[test]
     fn reader_waits_after_pause_until_commit_rules_let_it_go() {
         let now = drive::now();
-        let mut committer = Committer::new(now, "n1", Tree::new(), &[], 1);
+        let setup = Setup {
+            review: None,
+            spare_id: None,
+            shown: None,
+            abandoned: Vec::new(),
+            companions: None,
+        };
+        let mut committer = Committer::new(now, "n1", Tree::new(), &[], 1, setup);
         let freshness = Freshness::new(now.at);
         freshness.drained(now.at + PAUSED);
         assert!(freshness.wait(now.at + 2 * PAUSED, || panic!("it has a lease")));

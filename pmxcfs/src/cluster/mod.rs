@@ -68,7 +68,7 @@ use pmxcfs_core::{
     confwatch::config_version,
     dcdb::{
         Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
-        commit::{Committer, Request},
+        commit::{Committer, Request, Setup},
         guard, wait_for,
     },
     group::{Group, Sender},
@@ -221,16 +221,15 @@ impl ClusterDb {
         status.connect(Arc::clone(&wake));
         let rows = storage.ledger().map_err(io::Error::other)?;
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
-        let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
-        committer.set_review(pmxcfs_client::restore_rules::review);
-        committer.set_spare_id(cluster_id::random().map_err(io::Error::other)?);
-        let shown = shown.inspect(|it| committer.begin_with(it));
-        if let Some(dir) = runtime_dir {
-            committer.set_abandoned(&abandoned_at_boot(dir, &tree));
-        }
-        if let Some(companions) = runtime_dir.and_then(take_handover) {
-            committer.take_over(companions);
-        }
+        let setup = Setup {
+            review: Some(pmxcfs_client::restore_rules::review),
+            spare_id: Some(cluster_id::random().map_err(io::Error::other)?),
+            shown: shown.clone(),
+            abandoned: runtime_dir.map_or_default(|dir| abandoned_at_boot(dir, &tree)),
+            companions: runtime_dir.and_then(take_handover),
+        };
+        let name = &options.node_name;
+        let mut committer = Committer::new(now, name, tree.clone(), &rows, seed, setup);
         let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
         let conf = committer.conf_at_start(config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, sync_jobs)) = (mpsc::channel(), mpsc::channel());

@@ -10,7 +10,8 @@ use pmxcfs::{
     dcdb::{
         ProposeError,
         commit::{
-            Committer, Datagram, Endpoint, Job, Now, Output, QuorumState, abandoned, unconfirmed,
+            Committer, Datagram, Endpoint, Job, Now, Output, QuorumState, Setup, abandoned,
+            unconfirmed,
         },
     },
     group::{NodeInfo, NodeList, Tally},
@@ -199,10 +200,14 @@ impl Daemon {
         shown.iter().for_each(|it| tree.continue_counters(it));
         let seed = rng::Rng::new(member.pid.into()).below(u64::MAX);
         let name = format!("n{}", member.node);
-        let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed);
-        shown.iter().for_each(|it| core.begin_with(it));
-        core.set_review(review);
-        core.set_abandoned(runtime.open(&tree));
+        let setup = Setup {
+            review: Some(review),
+            spare_id: None,
+            shown: shown.clone(),
+            abandoned: runtime.open(&tree).to_vec(),
+            companions: None,
+        };
+        let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed, setup);
         core.handle_connected(now, member);
         core.handle_nodes(now, nodes);
         let address = SocketAddr::from((member.node.to_be_bytes(), 5404));

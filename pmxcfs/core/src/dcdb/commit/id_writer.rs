@@ -5,8 +5,7 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    Now,
-    callers::{Callers, Proposal, Who},
+    callers::{Proposal, Who},
     member::Member,
 };
 use crate::{cluster_id::ClusterId, wire::note::Mark};
@@ -27,24 +26,22 @@ impl IdWriter {
         Self { id, attempt: None }
     }
 
-    /// Takes the next step, if one is due. This node must be writable, and no merge may be about to bring an ID.
-    pub(super) fn advance(&mut self, now: Now, own: &Member, callers: &mut Callers) {
+    /// The change that is due, if any. This node must be writable, and no merge may be about to bring an ID.
+    pub(super) fn next_change(&mut self, now: Instant, own: &Member) -> Option<Proposal> {
         let tree = own.tree();
         if let Some(id) = ClusterId::of(tree) {
             *self = Self::new(id);
-            return;
+            return None;
         }
-        let Some(op) = self.id.next_step(tree).filter(|_| is_chosen(own)) else {
-            return;
-        };
+        let op = self.id.next_step(tree).filter(|_| is_chosen(own))?;
         // With this condition, a step that is delayed or repeated cannot replace an ID that has arrived since.
         let mark = Mark::if_version(tree.find(op.path()).map_or(0, |entry| entry.version));
-        let is_under_way = |(tried, at)| tried == mark && now.at < at + RETRY;
-        if !self.attempt.is_some_and(is_under_way) {
-            self.attempt = Some((mark, now.at));
-            let proposal = Proposal::new(now.at, Who::Daemon, op, mark);
-            callers.park(proposal, tree.generation());
+        let is_under_way = |(tried, at)| tried == mark && now < at + RETRY;
+        if self.attempt.is_some_and(is_under_way) {
+            return None;
         }
+        self.attempt = Some((mark, now));
+        Some(Proposal::new(now, Who::Daemon, op, mark))
     }
 }
 

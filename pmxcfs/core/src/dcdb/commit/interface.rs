@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use super::job::Job;
 use crate::{
+    cluster_id::ClusterId,
     dcdb::ProposeError,
     group::McastError,
     memdb::{Change, Op, Tree},
+    merge::Review,
 };
 
 /// The time, on each of the clocks.
@@ -20,6 +22,23 @@ pub struct Now {
     pub steady: u64,
     /// Seconds since 1970, for the times of changes.
     pub unix: u32,
+}
+
+/// What a daemon knows at its start, besides its database. There is no default, so that each shell decides about each field.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The check that offline changes must pass before they are merged.
+    pub review: Option<Review>,
+    /// A new ID, for a cluster that has none. Without it, this daemon writes no ID.
+    pub spare_id: Option<ClusterId>,
+    /// The tree that the last daemon has shown, if the database is ahead of it. It has an earlier generation, and readers
+    /// see it until the database's tree is committed or replaced.
+    pub shown: Option<Tree>,
+    /// The [record](super::abandoned::record) of what the tree had when the host booted; empty if that is unknown.
+    pub abandoned: Vec<u8>,
+    /// If a daemon that keeps no record was writable until now: the other nodes of its group. Switching daemons then counts
+    /// as a restart.
+    pub companions: Option<Vec<u32>>,
 }
 
 /// Identifies a caller; chosen by the shell.

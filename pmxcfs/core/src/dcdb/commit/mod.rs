@@ -106,7 +106,7 @@ use self::{
     view::View,
 };
 pub use self::{
-    interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
+    interface::{Now, Output, Publication, QuorumState, Request, Setup, Severity, Summary, Ticket},
     job::Job,
     liveness::Reads,
     pace::Pace,
@@ -115,7 +115,10 @@ pub use self::{
 };
 use super::{
     ProposeError,
-    lineage::ledger::{self, Ledger},
+    lineage::{
+        ledger::{self, Ledger},
+        record::Record,
+    },
     participant::Participant,
     replica::Replica,
     session::Session,
@@ -124,7 +127,6 @@ use super::{
 pub use crate::timing::PROPOSE_LIMIT;
 pub use crate::wire::direct::Endpoint;
 use crate::{
-    cluster_id::ClusterId,
     dfsm::Mode,
     memdb::Tree,
     merge::MergeQueue,
@@ -160,13 +162,23 @@ pub struct Committer {
 impl Committer {
     /// For the tree and the ledger that the database holds. `seed`: a random number.
     #[must_use]
-    pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
+    pub fn new(
+        now: Now,
+        node_name: &str,
+        tree: Tree,
+        rows: &[LedgerRow],
+        seed: u64,
+        setup: Setup,
+    ) -> Self {
         let (stored, standing) = Ledger::load(tree.clone(), rows);
-        let queue = MergeQueue::load(ledger::unmerged(rows));
+        let mut queue = MergeQueue::load(ledger::unmerged(rows));
+        if let Some(review) = setup.review {
+            queue.set_review(review);
+        }
         let merging = Merging::new(&queue);
         let replica = Replica::new(tree.clone(), now.steady);
         let participant = Participant::new(replica, standing, queue, seed);
-        Self {
+        let mut committer = Self {
             member: Member::new(node_name, participant),
             group: GroupMembership::new(now.at),
             callers: Callers::default(),
@@ -180,39 +192,30 @@ impl Committer {
             awaited_merges: AwaitedMerges::default(),
             up_to_date: UpToDate::default(),
             too_old: TooOldNodes::default(),
-            id_writer: None,
+            id_writer: setup.spare_id.map(IdWriter::new),
             pulse: Pulse::new(now.at),
             activity_at_last_message: Activity::default(),
             out: Outputs::default(),
+        };
+        if let Some(shown) = &setup.shown {
+            committer.view = View::new(shown);
+            committer.view.replaced(tree, false);
+            // During a merge, it may be the tree that this member has given up.
+            if !committer.merging.is_unfinished() {
+                committer.member.participant.restore_shown(shown);
+            }
         }
-    }
-
-    /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
-    /// database is committed or replaced.
-    pub fn begin_with(&mut self, shown: &Tree) {
-        self.view = View::new(shown);
-        self.view.replaced(self.tree().clone(), false);
-        // Amid a merge, it may be the tree that this member has given up.
-        if !self.merging.is_unfinished() {
-            self.member.participant.restore_shown(shown);
+        let abandoned = setup.abandoned.as_chunks().0.iter().copied();
+        committer
+            .member
+            .participant
+            .set_abandoned(abandoned.collect());
+        if let Some(companions) = setup.companions
+            && committer.member.standing().record().is_none()
+        {
+            committer.set_record(Some(Record::naming(companions)));
         }
-    }
-
-    /// To be called at the start, with the [`abandoned::record`].
-    pub fn set_abandoned(&mut self, record: &[u8]) {
-        let digests = record.as_chunks().0.iter().copied();
-        self.member.participant.set_abandoned(digests.collect());
-    }
-
-    /// To be called at the start, with the check for offline changes.
-    pub fn set_review(&mut self, review: crate::merge::Review) {
-        let queue = self.member.participant.merge_queue_mut();
-        queue.set_review(review);
-    }
-
-    /// To be called at the start, with a new ID for a cluster that has none.
-    pub fn set_spare_id(&mut self, id: ClusterId) {
-        self.id_writer = Some(IdWriter::new(id));
+        committer
     }
 
     /// The VMIDs of the guests that run on this host. To be called before each input that can begin a synchronization.

@@ -483,8 +483,10 @@ impl Committer {
             && self.writable().is_ok()
             && !self.lacks_merges(now)
             && self.awaited_merges.is_empty();
-        if let Some(writer) = self.id_writer.as_mut().filter(|_| is_settled) {
-            writer.advance(now, &self.member, &mut self.callers);
+        if let Some(writer) = self.id_writer.as_mut().filter(|_| is_settled)
+            && let Some(proposal) = writer.next_change(now.at, &self.member)
+        {
+            self.callers.park(proposal, self.tree().generation());
         }
     }
 

@@ -231,14 +231,6 @@ impl Committer {
         true
     }
 
-    /// To be called at the start, if a daemon that keeps no record was writable until now, together with these other
-    /// nodes. Switching daemons then counts as a restart.
-    pub fn take_over(&mut self, companions: Vec<u32>) {
-        if self.member.standing().record().is_none() {
-            self.set_record(Some(Record::naming(companions)));
-        }
-    }
-
     /// Withholds quorum from a member that may have missed changes, and otherwise keeps its record.
     pub(super) fn check_up_to_date(&mut self, now: Now) {
         if self.up_to_date.is_settled {
@@ -315,7 +307,7 @@ impl Committer {
         }
     }
 
-    fn set_record(&mut self, record: Option<Record>) -> Sequence {
+    pub(super) fn set_record(&mut self, record: Option<Record>) -> Sequence {
         self.member.participant.set_record(record);
         self.disk.standing_changed()
     }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Output, QuorumState, Summary, Ticket},
+        commit::{Committer, Job, Now, Output, QuorumState, Setup, Summary, Ticket},
     },
     dfsm::{Mode, Replicated},
     group::{self, NodeList},
@@ -149,12 +149,28 @@ pub(crate) struct Daemon {
     view: (u64, u64),
 }
 
-/// Gives a new committer the settings of this history.
-fn configure(committer: &mut Committer, env: &Env) {
-    committer.set_review(super::workload::review);
+/// Starts a committer with the settings of this history.
+fn start_committer(
+    now: Now,
+    name: &str,
+    tree: Tree,
+    disk: &Disk,
+    shown: Option<Tree>,
+    env: &mut Env,
+) -> Committer {
+    let setup = Setup {
+        review: Some(super::workload::review),
+        spare_id: None,
+        shown,
+        abandoned: Vec::new(),
+        companions: None,
+    };
+    let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
+    let mut committer = Committer::new(now, name, tree, &rows, seed, setup);
     if env.options.has_pieces() {
         committer.use_tiny_pieces();
     }
+    committer
 }
 
 impl Daemon {
@@ -214,10 +230,7 @@ impl Daemon {
         let config = if env.options.is_legacy(node) {
             Engine::Legacy(Legacy::new(tree.clone(), member, now.steady).into())
         } else {
-            let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
-            let mut committer = Committer::new(now, &name, tree.clone(), &rows, seed);
-            shown.iter().for_each(|it| committer.begin_with(it));
-            configure(&mut committer, env);
+            let committer = start_committer(now, &name, tree.clone(), &disk, shown.clone(), env);
             Engine::Current(committer.into())
         };
         let published = shown.unwrap_or_else(|| tree.clone());

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{
+    cluster_id::ClusterId,
     layout::CLUSTER_ID,
     test_support::{create, delete, new_file, put},
 };
@@ -15,7 +16,7 @@ impl Cluster {
     /// Lets the daemons of these nodes make an ID. The others play older ones.
     fn with_spare_ids(&mut self, ids: &[u32]) -> &mut Self {
         for id in ids {
-            self.node(*id).core.set_spare_id(spare(*id));
+            self.node(*id).core.id_writer = Some(IdWriter::new(spare(*id)));
         }
         self
     }
@@ -95,7 +96,7 @@ fn id_of_lost_databases_gives_way() {
     c.make(1, [create("file")]).form(&[3], &[3]);
     c.wipe(1);
     c.wipe(2);
-    c.node(1).core.set_spare_id(spare(9));
+    c.node(1).core.id_writer = Some(IdWriter::new(spare(9)));
     c.form(&[1, 2], &[1, 2]).wait(30);
     assert_eq!(c.ids()[0], Some(spare(9)));
     assert_eq!(c.meet(["file"]), ([true], vec![]));

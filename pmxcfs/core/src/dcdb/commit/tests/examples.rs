@@ -137,7 +137,11 @@ impl Player {
         self.stopped.remove(&id);
         let c = &mut self.cluster;
         if follows_c_daemon {
-            c.start_with(id, &[]).node(id).core.take_over(Vec::new());
+            let (count, tree) = (
+                c.nodes.len().try_into().unwrap(),
+                c.node(id).core.tree().clone(),
+            );
+            *c.node(id) = Node::with_setup(c.now, id, count, tree, &[], after_c_daemon());
         } else {
             c.restart(id, |_, _| {});
         }

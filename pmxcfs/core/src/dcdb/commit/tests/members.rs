@@ -151,8 +151,7 @@ fn restarted_member_shows_what_it_had_only_stored() {
     let mut c = Cluster::new(3);
     let shown = c.node(1).core.tree().clone();
     c.mkdir(1, "a").wait(1);
-    let core = c.restart(1, |tree, _| tree.continue_counters(&shown));
-    core.begin_with(&shown);
+    c.restart_with(1, showing(&shown), |tree, _| tree.continue_counters(&shown));
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert!(c.node(1).shows("a"));
 }

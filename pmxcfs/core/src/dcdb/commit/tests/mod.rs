@@ -101,9 +101,19 @@ impl Node {
 
     /// One of `count` nodes, whose daemon starts with this database.
     fn new(now: Now, id: u32, count: u32, tree: Tree, rows: &[LedgerRow]) -> Self {
+        Self::with_setup(now, id, count, tree, rows, setup())
+    }
+
+    fn with_setup(
+        now: Now,
+        id: u32,
+        count: u32,
+        tree: Tree,
+        rows: &[LedgerRow],
+        setup: Setup,
+    ) -> Self {
         let seed = u64::from(count * id) + (now.steady << 8);
-        let mut core = Committer::new(now, &format!("n{id}"), tree, rows, seed);
-        core.set_review(review::review);
+        let mut core = Committer::new(now, &format!("n{id}"), tree, rows, seed, setup);
         core.handle_connected(now, member(id));
         core.handle_nodes(now, node_list(count));
         Self {
@@ -214,6 +224,32 @@ struct Cluster {
     transcript: Option<Transcript>,
 }
 
+/// How a daemon starts, unless a test says otherwise.
+fn setup() -> Setup {
+    Setup {
+        review: Some(review::review),
+        spare_id: None,
+        shown: None,
+        abandoned: Vec::new(),
+        companions: None,
+    }
+}
+
+/// The start after a daemon that was killed while it showed this tree.
+fn showing(tree: &Tree) -> Setup {
+    let shown = Some(tree.clone());
+    Setup { shown, ..setup() }
+}
+
+/// The start after a C daemon that was writable, and alone.
+fn after_c_daemon() -> Setup {
+    let companions = Some(Vec::new());
+    Setup {
+        companions,
+        ..setup()
+    }
+}
+
 /// The rows that edits leave in an empty ledger.
 fn written(edits: Vec<LedgerEdit>) -> Vec<LedgerRow> {
     let rows = edits.into_iter().filter_map(|edit| match edit {
@@ -293,13 +329,22 @@ impl Cluster {
 
     /// Restarts a daemon that has stored everything. In between, `edit` changes its database.
     fn restart(&mut self, id: u32, edit: impl FnOnce(&mut Tree, &mut Standing)) -> &mut Committer {
+        self.restart_with(id, setup(), edit)
+    }
+
+    fn restart_with(
+        &mut self,
+        id: u32,
+        setup: Setup,
+        edit: impl FnOnce(&mut Tree, &mut Standing),
+    ) -> &mut Committer {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let node = self.node(id);
         let app = &node.core.member.participant;
         let (mut tree, mut standing) = (app.tree().clone(), app.standing().clone());
         edit(&mut tree, &mut standing);
         let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
-        *node = Node::new(now, id, count, tree, &written(edits));
+        *node = Node::with_setup(now, id, count, tree, &written(edits), setup);
         &mut node.core
     }
 

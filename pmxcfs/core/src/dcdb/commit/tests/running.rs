@@ -32,8 +32,15 @@ impl Cluster {
 
     /// Restarts a daemon as the first one after a boot of its host.
     pub(super) fn reboot(&mut self, id: u32) {
-        let core = self.restart(id, |_, _| {});
-        core.set_abandoned(&abandoned::record(core.tree()));
+        let abandoned = abandoned::record(self.node(id).core.tree());
+        self.restart_with(
+            id,
+            Setup {
+                abandoned,
+                ..setup()
+            },
+            |_, _| {},
+        );
     }
 
     /// Makes so many changes that this node's tree leads.

@@ -39,8 +39,7 @@ fn forced_change_that_a_killed_daemon_had_not_shown_overrules_no_acknowledged_on
     let shown = c.node(1).core.tree().clone();
     c.make(2, [answered]).node(1).disk = None;
     c.change(1, unshown).wait(0);
-    c.restart(1, |tree, _| tree.continue_counters(&shown))
-        .begin_with(&shown);
+    c.restart_with(1, showing(&shown), |tree, _| tree.continue_counters(&shown));
     assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
     assert_eq!(c.node(2).core.tree().file(b"file"), Some("answered".into()));
 }
@@ -55,12 +54,11 @@ fn adopted_tree_is_not_withdrawn_after_a_kill() {
     c.make(1, [create("c")]).node(1).syncs_left = 0;
     c.form(&[1, 2], &[1, 2]).wait(0);
     let adopted = c.image(1);
-    let core = c.restart(2, |tree, standing| {
+    c.restart_with(2, showing(&shown), |tree, standing| {
         (*tree, *standing) = adopted;
         standing.set_committed(shown.version());
         tree.continue_counters(&shown);
     });
-    core.begin_with(&shown);
     let (tree, mut standing) = c.image(2);
     assert!(standing.lineage().offline.is_some());
     let (election, queue) = (Election::new(Vec::new()), &mut MergeQueue::default());
@@ -80,8 +78,7 @@ fn stored_changes_that_the_leader_has_not_shown_are_merged_last() {
         c.change(2, put("g", "open")).wait(0);
         c.form(&[2], &[2]).put_back(1, &before);
         if is_killed {
-            c.restart(2, |tree, _| tree.continue_counters(&shown))
-                .begin_with(&shown);
+            c.restart_with(2, showing(&shown), |tree, _| tree.continue_counters(&shown));
         }
         c.force(&[1]).make(1, [put("f", "answered")]);
         assert_eq!(c.meet(["a", "b"]), ([true; 2], vec!["f".into()]));

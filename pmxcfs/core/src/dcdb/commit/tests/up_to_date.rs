@@ -29,7 +29,7 @@ impl Cluster {
     }
 
     /// Starts a daemon with these rows next to its tree.
-    pub(super) fn start_with(&mut self, id: u32, rows: &[LedgerRow]) -> &mut Self {
+    fn start_with(&mut self, id: u32, rows: &[LedgerRow]) -> &mut Self {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let tree = self.node(id).core.tree().clone();
         *self.node(id) = Node::new(now, id, count, tree, rows);
@@ -271,8 +271,7 @@ fn copy_repair_and_change_by_another_daemon_void_the_record() {
     *c.node(1) = Node::new(c.now, 1, 2, changed.clone(), &rows);
     assert_eq!(c.voted(&[1], true).awaited(1), ["n2"]);
     // Unless that daemon was writable until the switch.
-    *c.node(1) = Node::new(c.now, 1, 2, changed, &rows);
-    c.node(1).core.take_over(Vec::new());
+    *c.node(1) = Node::with_setup(c.now, 1, 2, changed, &rows, after_c_daemon());
     assert_eq!(c.voted(&[1], true).awaited(1), NOBODY);
 }
 
