@@ -361,11 +361,11 @@ impl Disk {
     /// Whether to postpone the next job: it would store only unproven changes, and a second job would be needed when
     /// their proof arrives.
     fn awaits_proof(&self, member: &Member, demand: Demand) -> bool {
-        let active_from = member.phase.active_from();
+        let active_from = member.phase().active_from();
         let has_other_work = active_from.is_none_or(|sequence| self.stored.sequence < sequence)
             || !self.edits.is_empty()
             || self.trouble.is_some()
-            || member.is_stopping;
+            || member.readiness.is_stopping();
         let is_last = |proven| proven == self.stored.proven && proven < demand.in_ring;
         !has_other_work && member.proven().is_some_and(is_last)
     }
@@ -391,7 +391,7 @@ impl Disk {
         if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
-        let active_from = member.phase.active_from().unwrap_or_default();
+        let active_from = member.phase().active_from().unwrap_or_default();
         let is_ready = |(version, proven): (TreeVersion, TreeVersion)| {
             let has = |position: DiskPosition| {
                 let is_current = position.generation == member.tree().generation()

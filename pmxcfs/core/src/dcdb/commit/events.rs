@@ -2,11 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{
-    Committer, Now, Output, Severity,
-    member::{Phase, Refusal},
-    readiness::AwaitedMerges,
-};
+use super::{Committer, Now, Output, Severity, readiness::Refusal};
 use crate::{
     dcdb::{
         event::{Admission, Delivered, Event},
@@ -55,7 +51,7 @@ impl Committer {
             },
         );
         if self.mode() != Mode::Synced {
-            self.member.phase = Phase::Outside;
+            self.member.leave_session();
         }
         if !self.member.takes_pieces() {
             self.pieces.forget();
@@ -105,7 +101,8 @@ impl Committer {
                 evidence,
             } => {
                 self.up_to_date.handle_election(evidence, &self.member);
-                self.awaited_merges = AwaitedMerges::new(mergers, self.member.own());
+                let own = self.member.own();
+                self.member.readiness.handle_election(mergers, own);
                 if has_writable_majority {
                     self.liveness.absent.clear();
                 }
@@ -165,7 +162,7 @@ impl Committer {
     fn delivered(&mut self, now: Instant, event: &Delivered) {
         let (member, from, version) = (&self.member, event.from, event.version);
         self.view.delivered(member, from, version);
-        if self.awaited_merges.has_node(from.node) {
+        if self.member.readiness.awaits_merge_of(from.node) {
             self.callers.moved(now);
         }
         (self.reports).note_delivery(now, from, event.route, version, member);
@@ -185,8 +182,8 @@ impl Committer {
         let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
         self.callers
             .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
-        let lacks_locks =
-            missing_holders(self.view.tree(), &tree).any(|it| self.awaited_merges.has_node(it));
+        let lacks_locks = missing_holders(self.view.tree(), &tree)
+            .any(|it| self.member.readiness.awaits_merge_of(it));
         let queue = self.member.participant.merge_queue_mut();
         self.merging.interrupt(queue, lacks_locks);
         self.announce_merge();
@@ -201,7 +198,8 @@ impl Committer {
     /// Keeps the other members from waiting for this one's readers while it merges. It comes from another partition, so
     /// what its kernel has cached is no older than what it has shown until now.
     pub(super) fn announce_merge(&mut self) {
-        if self.merging.is_unfinished() && (self.member.is_ready || self.liveness.lease.is_held()) {
+        if self.merging.is_unfinished() && (self.member.is_ready() || self.liveness.lease.is_held())
+        {
             self.liveness.lease.give_up();
             self.group.send_control(Control::Merging);
         }
@@ -234,9 +232,8 @@ impl Committer {
 
     /// Makes this node read-only, and logs why unless that is known already.
     pub(super) fn note_refusal(&mut self, refusal: Refusal) {
-        if self.member.refused.as_ref() != Some(&refusal) {
+        if self.member.readiness.refuse(&refusal) {
             self.out.log(Severity::Error, refusal.text());
-            self.member.refused = Some(refusal);
         }
     }
 
@@ -266,10 +263,8 @@ impl Committer {
         self.out.log(Severity::Error, text);
         self.out.push(Output::Leave(None));
         let pause = self.group.pause_after_exclusion(now.at);
-        self.member.participant.excluded_by(by);
-        let is_ready = self.member.is_ready;
-        self.start_over(now.at + pause);
-        self.member.is_ready = is_ready;
+        self.member.start_over_excluded(by);
+        self.forget_group(now.at + pause);
         // The changes of a merge do not wait: the merge must look at the new tree before it continues.
         if self.member.standing().is_left_behind() && !self.merging.is_active() {
             self.callers.await_return();
@@ -278,10 +273,14 @@ impl Committer {
         }
     }
 
+    /// This process is out of the group, and joins again at that time.
     pub(super) fn start_over(&mut self, join_at: Instant) {
-        self.member.dfsm.restart();
-        self.member.participant.start_over();
-        (self.member.phase, self.member.is_ready) = (Phase::Outside, false);
+        self.member.start_over();
+        self.forget_group(join_at);
+    }
+
+    /// Resets what the other parts know about the group.
+    fn forget_group(&mut self, join_at: Instant) {
         self.liveness.start_over();
         self.up_to_date.start_over();
         self.reports.end_session();

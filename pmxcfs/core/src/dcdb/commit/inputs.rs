@@ -36,7 +36,7 @@ impl Committer {
         match request {
             Request::Change(op, seen) => self.handle_change(now, ticket, op, Mark::None, seen),
             Request::Append(op) => self.handle_change(now, ticket, op, Mark::Append, 0),
-            Request::Sync if self.member.is_stopping => self
+            Request::Sync if self.member.readiness.is_stopping() => self
                 .out
                 .push(Output::Answer(ticket, Err(ProposeError::Busy))),
             Request::Sync => {
@@ -132,7 +132,7 @@ impl Committer {
 
     /// Rejects changes from now on, answers all callers, and has the last state stored.
     pub fn stop(&mut self) {
-        self.member.is_stopping = true;
+        self.member.readiness.stop();
         self.callers.abort_all(&mut self.out);
         self.disk.finish(self.member.standing().committed());
     }
@@ -180,7 +180,7 @@ impl Committer {
         self.member.participant.set_ring(quorum.ring.clone());
         self.member.quorum = quorum;
         if !self.member.quorum.is_quorate {
-            self.member.is_ready = false;
+            self.member.readiness.lose_quorum();
             self.callers.abort_delivered(&mut self.out);
             self.callers
                 .fail_syncing(&ProposeError::Busy, &mut self.out);
@@ -276,7 +276,7 @@ impl Committer {
         let hello = self
             .liveness
             .lease
-            .hello(now.at, self.member.is_ready, lacks_past);
+            .hello(now.at, self.member.is_ready(), lacks_past);
         self.group.send_control(hello);
     }
 
@@ -323,7 +323,7 @@ impl Committer {
         }
         // The message may start a synchronization, and so need this member's claim.
         self.activity_at_last_message = Activity {
-            is_serving: self.member.is_ready,
+            is_serving: self.member.is_ready(),
             is_merging: self.expects_changes(now),
             is_withholding: self.view.is_withheld(),
         };
@@ -378,11 +378,11 @@ impl Committer {
                 }
             }
             Control::Merged { version } => {
-                if !self.member.is_ready && self.awaited_merges.has_node(from.node) {
+                if !self.member.is_ready() && self.member.readiness.awaits_merge_of(from.node) {
                     // That member may have brought changes that readers have seen here.
                     self.callers.sync_at_least(version);
                 }
-                self.awaited_merges.finished(from, version);
+                self.member.readiness.handle_merged(from, version);
             }
             Control::Exclude { among, .. } if self.liveness.roster.is_outdated(from, among) => {}
             // This member leaves even if it lists other members than the sender, which may have stopped waiting.

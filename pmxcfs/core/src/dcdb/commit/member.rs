@@ -2,10 +2,9 @@
 
 use std::time::Instant;
 
-use super::{QuorumState, sequence::Sequence};
+use super::{QuorumState, readiness::Readiness, sequence::Sequence};
 use crate::{
     dcdb::{
-        ProposeError, StorageError,
         event::Admission,
         lineage::{Standing, election::Votes},
         participant::Participant,
@@ -64,38 +63,17 @@ impl Phase {
     }
 }
 
-/// Why this node is kept out of the cluster, with the text for the administrator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
-    ForeignDatabase(String),
-    /// It has left the group to daemons that are too old for it.
-    TooOldNodes(String),
-}
-
-impl Refusal {
-    pub(super) fn text(&self) -> &str {
-        let (Self::ForeignDatabase(text) | Self::TooOldNodes(text)) = self;
-        text
-    }
-
-    pub(super) fn is_for_too_old(&self) -> bool {
-        matches!(self, Self::TooOldNodes(_))
-    }
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(super) dfsm: Dfsm,
     pub(super) participant: Participant,
-    pub(super) phase: Phase,
+    /// Changed only by the transitions below.
+    phase: Phase,
     pub(super) quorum: QuorumState,
     pub(super) nodes: NodeList,
     /// The name of this node.
     pub(super) name: String,
-    pub(super) refused: Option<Refusal>,
-    /// Whether readers have seen the cluster's tree since this node was last away.
-    pub(super) is_ready: bool,
-    pub(super) is_stopping: bool,
+    pub(super) readiness: Readiness,
     /// Whether a session was started for the last list of nodes.
     has_resynced: bool,
 }
@@ -109,9 +87,7 @@ impl Member {
             quorum: QuorumState::default(),
             nodes: NodeList::default(),
             name: name.to_owned(),
-            refused: None,
-            is_ready: false,
-            is_stopping: false,
+            readiness: Readiness::default(),
             has_resynced: false,
         }
     }
@@ -130,6 +106,15 @@ impl Member {
 
     pub(super) fn limits(&self) -> Limits {
         Limits::new(self.members().count())
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// See [`Readiness::is_ready`].
+    pub(super) fn is_ready(&self) -> bool {
+        self.readiness.is_ready()
     }
 
     /// The working tree.
@@ -237,39 +222,6 @@ impl Member {
         }
     }
 
-    /// Whether changes are accepted; they may have to wait. `trouble`: that of the disk.
-    pub(super) fn accepts(&self, trouble: Option<&StorageError>) -> Result<(), ProposeError> {
-        if self.is_stopping {
-            return Err(ProposeError::Busy);
-        }
-        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
-            let text = "this node cannot take part in the cluster, see the log";
-            return Err(ProposeError::Storage(text.into()));
-        }
-        if let Some(refusal) = &self.refused {
-            return Err(ProposeError::Storage(refusal.text().to_owned()));
-        }
-        if let Some(error) = trouble {
-            return Err(error.clone().into());
-        }
-        if !self.quorum.is_quorate {
-            return Err(ProposeError::NoQuorum);
-        }
-        Ok(())
-    }
-
-    /// A minority that has gained or lost quorum waits for the missing daemons again.
-    pub(super) fn restart_grace(&mut self, now: Instant, was_quorate: bool) {
-        if let Some(entry) = self.phase.entry()
-            && self.is_offline()
-            && !(was_quorate && self.quorum.is_quorate && self.is_active())
-        {
-            let grace_ends = now + GRACE;
-            self.phase = Phase::Entering { entry, grace_ends };
-            self.participant.close_offline();
-        }
-    }
-
     /// The configured nodes have changed.
     pub(super) fn set_nodes(&mut self, nodes: NodeList) {
         let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
@@ -300,7 +252,7 @@ impl Member {
             "a member enters a session only in sync"
         );
         ensure!(
-            self.quorum.is_quorate || !self.is_ready,
+            self.quorum.is_quorate || !self.is_ready(),
             "a node reports quorum only while it has it"
         );
         if let Some(session) = self.entered() {
@@ -319,5 +271,54 @@ impl Member {
         }
         self.standing().validate(self.version())?;
         self.merge_queue().validate()
+    }
+}
+
+/// The transitions of the [`Phase`].
+impl Member {
+    /// This member has the tree of a new session. It does not count there until it is [activated](Self::activate).
+    pub(super) fn enter_session(&mut self, entry: Entry, grace_ends: Instant) {
+        self.phase = Phase::Entering { entry, grace_ends };
+    }
+
+    /// What this member stores counts in its session, from the database state `from` on.
+    pub(super) fn activate(&mut self, entry: Entry, from: Sequence) {
+        self.phase = Phase::Active { entry, from };
+    }
+
+    /// A minority that has gained or lost quorum waits for the missing daemons again.
+    pub(super) fn restart_grace(&mut self, now: Instant, was_quorate: bool) {
+        if let Some(entry) = self.phase.entry()
+            && self.is_offline()
+            && !(was_quorate && self.quorum.is_quorate && self.is_active())
+        {
+            let grace_ends = now + GRACE;
+            self.phase = Phase::Entering { entry, grace_ends };
+            self.participant.close_offline();
+        }
+    }
+
+    /// The state machine is no longer in sync.
+    pub(super) fn leave_session(&mut self) {
+        self.phase = Phase::Outside;
+    }
+
+    /// This process has left the group, and is read-only until it has the cluster's tree again.
+    pub(super) fn start_over(&mut self) {
+        self.leave_group();
+        self.readiness.start_over();
+    }
+
+    /// The member `by` has excluded this one, which leaves the group and returns at once. It keeps its write bits, so that
+    /// its callers wait for that rather than fail.
+    pub(super) fn start_over_excluded(&mut self, by: MemberId) {
+        self.participant.excluded_by(by);
+        self.leave_group();
+    }
+
+    fn leave_group(&mut self) {
+        self.dfsm.restart();
+        self.participant.start_over();
+        self.leave_session();
     }
 }

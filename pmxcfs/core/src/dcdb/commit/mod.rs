@@ -95,11 +95,11 @@ use self::{
     interface::{Mcast, Outputs},
     listing::Listing,
     liveness::Liveness,
-    member::{Member, Refusal},
+    member::Member,
     merging::Merging,
     pieces::Pieces,
     pulse::Pulse,
-    readiness::AwaitedMerges,
+    readiness::{NodeFacts, ReadOnly, Refusal},
     reports::Reports,
     too_old::TooOldNodes,
     up_to_date::UpToDate,
@@ -147,7 +147,6 @@ pub struct Committer {
     liveness: Liveness,
     pieces: Pieces,
     merging: Merging,
-    awaited_merges: AwaitedMerges,
     up_to_date: UpToDate,
     too_old: TooOldNodes,
     id_writer: Option<IdWriter>,
@@ -189,7 +188,6 @@ impl Committer {
             liveness: Liveness::default(),
             pieces: Pieces::default(),
             merging,
-            awaited_merges: AwaitedMerges::default(),
             up_to_date: UpToDate::default(),
             too_old: TooOldNodes::default(),
             id_writer: setup.spare_id.map(IdWriter::new),
@@ -272,7 +270,7 @@ impl Committer {
     /// take quorum as the sign that they may act on what they read.
     #[must_use]
     pub fn is_quorate(&self) -> bool {
-        self.member.is_ready && self.listing.is_listed()
+        self.member.is_ready() && self.listing.is_listed()
     }
 
     /// When [`Self::advance`] is due if nothing happens before.
@@ -286,7 +284,7 @@ impl Committer {
         };
         let timers = [
             self.group.join_at(),
-            self.member.phase.grace_ends(),
+            self.member.phase().grace_ends(),
             self.liveness.watch.next_probe(),
             self.liveness.lease.deadline(now.at),
             self.reports.direct_deadline(now.at, report_facts!(self)),
@@ -301,7 +299,9 @@ impl Committer {
         // Do not join with a failed or hanging disk: the others would have to wait for it again.
         let has_disk = self.disk.trouble().is_none() && !self.disk.is_overdue(now.at);
         let is_idle = self.mode() == Mode::Start && has_disk;
-        is_idle && !self.member.is_stopping && self.group.join_at().is_some_and(|at| at <= now.at)
+        is_idle
+            && !self.member.readiness.is_stopping()
+            && self.group.join_at().is_some_and(|at| at <= now.at)
     }
 
     /// Whether work is pending that must be retried on a timer, because no input will trigger it.
@@ -351,16 +351,26 @@ impl Committer {
     /// # Errors
     /// Why not.
     pub fn writable(&self) -> Result<(), ProposeError> {
-        self.listing.check()?;
-        self.accepts()?;
-        self.member
-            .is_ready
-            .then_some(())
-            .ok_or(ProposeError::NoQuorum)
+        self.read_only()
+            .next()
+            .map_or(Ok(()), |cause| Err(cause.error()))
     }
 
+    /// Whether changes are accepted; they may have to wait.
     fn accepts(&self) -> Result<(), ProposeError> {
-        self.member.accepts(self.disk.trouble())
+        let cause = self.read_only().find(|cause| cause.rejects_changes());
+        cause.map_or(Ok(()), |cause| Err(cause.error()))
+    }
+
+    /// All causes that make this node read-only.
+    fn read_only(&self) -> impl Iterator<Item = ReadOnly<'_>> {
+        self.member.readiness.read_only(NodeFacts {
+            is_listed: self.listing.is_listed(),
+            mode: self.mode(),
+            disk_trouble: self.disk.trouble(),
+            is_waiting: !self.up_to_date.awaited().is_empty(),
+            is_quorate: self.member.quorum.is_quorate,
+        })
     }
 
     /// Whether this node's tree may lack changes whose callers on other nodes have been answered.
@@ -373,7 +383,7 @@ impl Committer {
     /// What readers must do at present.
     #[must_use]
     pub fn reads(&self) -> Reads {
-        if self.member.is_ready && (!self.liveness.lease.is_held() || self.is_catching_up()) {
+        if self.member.is_ready() && (!self.liveness.lease.is_held() || self.is_catching_up()) {
             Reads::AfterBarrier
         } else {
             Reads::Direct
@@ -402,20 +412,20 @@ impl Committer {
             .slow_nodes(own)
             .chain(self.disk.is_slow().then_some(own));
         let slow: BTreeSet<u32> = slow.collect();
-        let trouble = match self.writable() {
-            Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
-            Err(error @ ProposeError::Unlisted) => Some(error.to_string()),
-            _ => None,
+        let cause = self.read_only().min_by_key(|cause| cause.report_rank());
+        let (refused, read_only) = match cause {
+            Some(ReadOnly::Refused(Refusal::ForeignDatabase(text))) => (Some(text.clone()), None),
+            Some(ReadOnly::MayHaveMissedChanges) => (None, self.up_to_date.explain(&self.member)),
+            _ => match cause.map(ReadOnly::error) {
+                Some(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => {
+                    (None, Some(text))
+                }
+                Some(error @ ProposeError::Unlisted) => (None, Some(error.to_string())),
+                _ => (None, None),
+            },
         };
-        // An unlisted node would gain nothing by the end of a wait.
         let waiting = self.listing.is_listed().then_some(&self.up_to_date);
-        let read_only = waiting.and_then(|it| it.explain(&self.member)).or(trouble);
-        let (refused, read_only) = match self.member.refused.clone() {
-            Some(Refusal::ForeignDatabase(text)) => (Some(text), None),
-            Some(Refusal::TooOldNodes(text)) => (None, Some(text)),
-            None => (None, read_only),
-        };
-        let (is_writable, is_synced) = (self.writable().is_ok(), self.mode() == Mode::Synced);
+        let (is_writable, is_synced) = (cause.is_none(), self.mode() == Mode::Synced);
         Summary {
             limited_by: legacy
                 .iter()
@@ -426,7 +436,7 @@ impl Committer {
             read_only,
             refused,
             too_old: self.too_old.names(&self.member),
-            stays_out: matches!(self.member.refused, Some(Refusal::TooOldNodes(_))),
+            stays_out: self.member.readiness.has_given_way(),
             waits_for: (waiting.into_iter().flat_map(UpToDate::awaited))
                 .map(|it| self.member.name_of(*it))
                 .collect(),

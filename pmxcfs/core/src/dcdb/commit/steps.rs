@@ -12,6 +12,7 @@ use super::{
     member::{Entry, Member, Phase},
     merging::Parts,
     pulse::Beat,
+    readiness::{MergeFacts, ReadyFacts},
 };
 use crate::{
     dcdb::{
@@ -50,7 +51,7 @@ impl Committer {
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
         self.watch_members(now, beat);
-        self.update_ready(now);
+        self.update_readiness(now);
         self.note_up_to_date();
         (self.listing).update(self.view.tree(), &self.member, &mut self.out);
         self.write_id(now);
@@ -169,7 +170,7 @@ impl Committer {
         };
         self.too_old.forget_members(&self.member);
         if !self.member.is_alone() {
-            self.member.refused = None;
+            self.member.readiness.join_others();
         }
         if kind.relies_on_legacy() {
             self.member.participant.establish(kind);
@@ -188,11 +189,11 @@ impl Committer {
             promise: state,
             start: version,
         };
-        self.member.phase = if kind.relies_on_legacy() {
-            Phase::Active { entry, from: state }
+        if kind.relies_on_legacy() {
+            self.member.activate(entry, state);
         } else {
-            Phase::Entering { entry, grace_ends }
-        };
+            self.member.enter_session(entry, grace_ends);
+        }
         self.reports.begin(version);
         self.merging.wake();
     }
@@ -202,7 +203,7 @@ impl Committer {
     pub(super) fn activate(&mut self, now: Now) {
         self.note_progress();
         let (Some(session), Phase::Entering { mut entry, .. }) =
-            (self.member.session(), self.member.phase)
+            (self.member.session(), self.member.phase())
         else {
             return;
         };
@@ -228,21 +229,20 @@ impl Committer {
             self.disk.want_synced(from);
         }
         entry.start = entry.start.min(self.member.version());
-        self.member.phase = Phase::Active { entry, from };
+        self.member.activate(entry, from);
     }
 
     /// Whether a minority has given the daemons of the other nodes in its ring enough time to arrive.
     pub(super) fn is_grace_over(&self, now: Now) -> bool {
         let own = &self.member;
-        let has_waited = own.phase.grace_ends().is_none_or(|end| now.at >= end);
+        let has_waited = own.phase().grace_ends().is_none_or(|end| now.at >= end);
         own.is_whole() || has_waited && (!self.expects_changes(now) || own.is_degraded())
     }
 
     /// Accepts changes without a majority of the copies.
     fn open_offline(&mut self, now: Now, is_whole: bool) {
         if is_whole {
-            // All hosts are in the ring, so none is left that could refuse this one.
-            self.member.refused = None;
+            self.member.readiness.meet_whole_ring();
         }
         // Changes count as witnessed only if no other partition can have quorum. A majority that is degraded, or
         // has lost a database, does not show that.
@@ -346,10 +346,10 @@ impl Committer {
                 it.durable(|peer| roster.is_awaited(peer))
             }),
             has_majority: session.is_some() && !member.is_offline(),
-            is_cut_off: !member.quorum.is_quorate || member.refused.is_some(),
+            is_cut_off: !member.quorum.is_quorate || member.readiness.refusal().is_some(),
             is_unmerged: self.view.is_withheld()
                 || self.merging.is_unfinished() && self.disk.trouble().is_some()
-                || !member.is_ready && !self.awaited_merges.is_empty(),
+                || !member.is_ready() && member.readiness.awaits_merges(),
             trouble: self.disk.trouble().cloned().map(ProposeError::from),
         }
     }
@@ -358,8 +358,7 @@ impl Committer {
     fn merge(&mut self, now: Now) {
         let may_submit =
             self.member.is_active() && self.accepts().is_ok() && self.view.follows(self.tree());
-        let awaited = &self.awaited_merges;
-        let has_others = !awaited.is_empty() || self.view.version() < awaited.version();
+        let has_others = !self.member.readiness.has_all_merges(self.view.version());
         let mut parts = Parts {
             member: &mut self.member,
             disk: &mut self.disk,
@@ -390,7 +389,7 @@ impl Committer {
     /// Notes what this member waits for, and sends the probe that is due.
     fn watch_members(&mut self, now: Now, beat: Beat) {
         // While a minority waits for the other daemons, its tree may lack their changes, and passes no barrier.
-        let shown = match self.member.is_ready {
+        let shown = match self.member.is_ready() {
             true => self.progress().shown,
             false => self.view.shown(self.tree().generation()),
         };
@@ -419,61 +418,45 @@ impl Committer {
         self.liveness.absent.expects_any(now.at, &self.member)
     }
 
-    /// Whether the working tree may still lack offline changes that callers on this node have to build on.
-    fn lacks_merges(&self, now: Now) -> bool {
-        let awaits_others = || !self.awaited_merges.is_empty() || self.expects_changes(now);
-        self.merging.is_unfinished()
-            || self.merging.is_active()
-            || !self.member.is_ready && awaits_others()
+    fn merge_facts(&self, now: Now) -> MergeFacts {
+        MergeFacts {
+            is_unfinished: self.merging.is_unfinished(),
+            has_changes: self.merging.has_changes(),
+            is_active: self.merging.is_active(),
+            expects_changes: self.expects_changes(now),
+        }
     }
 
-    /// Tells the other members when this one has merged, and gives up on those that take too long.
-    fn follow_merges(&mut self, now: Now) {
-        let is_merging = self.merging.has_changes() && self.disk.trouble().is_none();
-        let has_finished = self.member.has_entered() && !is_merging && !self.expects_changes(now);
-        if has_finished && self.awaited_merges.take_note() {
+    /// Gives this node its write bits, by the rule in [`Readiness::update`](super::readiness::Readiness::update).
+    fn update_readiness(&mut self, now: Now) {
+        let lease = &self.liveness.lease;
+        let facts = ReadyFacts {
+            is_quorate: self.member.quorum.is_quorate,
+            session_start: self.member.phase().entry().map(|entry| entry.start),
+            is_active: self.member.is_active(),
+            shown: self.progress().shown,
+            has_lease_or_probation: lease.is_held() || lease.is_on_probation(),
+            is_catching_up: self.is_catching_up(),
+            has_disk_trouble: self.disk.trouble().is_some(),
+            merge: self.merge_facts(now),
+            moved_at: self.callers.moved_at(),
+        };
+        let decision = self.member.readiness.update(now.at, &facts);
+        if decision.announces_merged {
             let version = self.member.version();
             self.group.send_control(Control::Merged { version });
         }
-        let is_waiting = !self.member.is_ready || self.merging.is_unfinished();
-        self.awaited_merges.expire(
-            now.at,
-            is_waiting,
-            &self.member,
-            &self.callers,
-            &mut self.out,
-        );
-    }
-
-    /// Whether this node may report quorum, as far as its readers are concerned.
-    fn has_current_reads(&self) -> bool {
-        let lease = &self.liveness.lease;
-        (lease.is_held() || lease.is_on_probation()) && !self.is_catching_up()
-    }
-
-    /// Gives this node its write bits. See [`super::readiness`].
-    fn update_ready(&mut self, now: Now) {
-        if self.merging.is_unfinished() && self.disk.trouble().is_some() {
-            // Its readers get the tree as it is, so the write bits must not return with the disk.
-            self.member.is_ready = false;
+        for member in decision.given_up {
+            let text = format!(
+                "{} has not merged its offline changes; this node continues without them",
+                self.member.name_of(member.node)
+            );
+            self.out.log(Severity::Warning, text);
         }
-        self.follow_merges(now);
-        let merged = self.awaited_merges.version();
-        let is_shown = self
-            .member
-            .phase
-            .entry()
-            .is_some_and(|entry| self.progress().shown >= entry.start.max(merged));
-        if !self.member.is_ready
-            && is_shown
-            && self.member.quorum.is_quorate
-            && self.has_current_reads()
-            && !self.lacks_merges(now)
-        {
-            self.member.is_ready = true;
+        if decision.has_become_ready {
             self.show();
         }
-        if self.member.is_ready && self.member.has_entered() {
+        if self.member.is_ready() && self.member.has_entered() {
             self.liveness.absent.forget_returned(&self.member);
         }
     }
@@ -481,8 +464,8 @@ impl Committer {
     fn write_id(&mut self, now: Now) {
         let is_settled = self.member.is_active()
             && self.writable().is_ok()
-            && !self.lacks_merges(now)
-            && self.awaited_merges.is_empty();
+            && !self.member.readiness.lacks_merges(self.merge_facts(now))
+            && !self.member.readiness.awaits_merges();
         if let Some(writer) = self.id_writer.as_mut().filter(|_| is_settled)
             && let Some(proposal) = writer.next_change(now.at, &self.member)
         {
@@ -500,7 +483,7 @@ impl Committer {
         let mut sending = Sending {
             accepts: self.accepts(),
             merge_step: self.merging.step(),
-            holds_callers: self.lacks_merges(now)
+            holds_callers: self.member.readiness.lacks_merges(self.merge_facts(now))
                 || self.member.participant.doubts_order()
                 || self.reports.awaits_paths(now.at, report_facts!(self)),
             may_split: may_split(&self.member, &self.liveness.roster),

@@ -23,9 +23,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Committer, Now, Output, Severity,
-    liveness::checksum,
-    member::{Member, Refusal},
+    Committer, Now, Output, Severity, liveness::checksum, member::Member, readiness::Refusal,
 };
 use crate::{
     dcdb::lineage::candidacy::TooOld,
@@ -59,7 +57,7 @@ impl TooOldNodes {
         if votes.is_majority(others.copied()) {
             return false;
         }
-        let is_writable = own.is_ready && own.refused.is_none();
+        let is_writable = own.is_ready() && own.readiness.refusal().is_none();
         votes.is_majority(self.0.iter().copied()) || is_old_writable && !is_writable
     }
 }
@@ -75,8 +73,8 @@ impl Committer {
         if self.too_old.prevail(&self.member, old.is_serving) {
             return self.give_way(now);
         }
-        let refused = &mut self.member.refused;
-        let has_given_way = refused.take_if(|it| it.is_for_too_old()).is_some();
+        let has_given_way = self.member.readiness.has_given_way();
+        self.member.readiness.outvote_old_nodes();
         for &member in &old.members {
             // No group has these members, so all but the target ignore the note, and the target never finds it outdated.
             let among = checksum([member, member].into_iter());

@@ -328,9 +328,7 @@ impl Committer {
         let have_records_ended = is_promised
             || state.evidence.has_older_member
             || holders.iter().all(|holder| session.is_counted(*holder));
-        let merges = &self.awaited_merges;
-        state.is_up_to_date |=
-            have_records_ended && merges.is_empty() && own.version() >= merges.version();
+        state.is_up_to_date |= have_records_ended && own.readiness.has_all_merges(own.version());
         state.is_settled = state.is_up_to_date;
     }
 }

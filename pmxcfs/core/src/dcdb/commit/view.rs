@@ -206,7 +206,7 @@ impl View {
         let committed = session.map_or(TreeVersion::ZERO, Session::committed);
         let mut version = committed.max(self.unconfirmed_until);
         let stored = disk.stored();
-        if session.is_none() && member.is_ready && stored.generation == self.generation() {
+        if session.is_none() && member.is_ready() && stored.generation == self.generation() {
             version = version.max(stored.version.min(self.answered_until));
         }
         // Members without quorum show the newest committed tree that they have, unless that would hide
@@ -225,7 +225,7 @@ impl View {
         }
         // In an offline session, the tree that the daemon started with counts as shown only once the node reports
         // quorum or merges.
-        let mut is_seen = !is_offline || member.is_ready || merging.is_active();
+        let mut is_seen = !is_offline || member.is_ready() || merging.is_active();
         // A merge needs the disk. Without it the node is read-only, and its readers follow the cluster.
         let withholds = merging.is_unfinished() && disk.trouble().is_none();
         while let Some(publication) = self.take(version) {

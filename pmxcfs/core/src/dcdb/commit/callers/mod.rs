@@ -180,9 +180,9 @@ impl Callers {
         self.moves
     }
 
-    /// When something slow last made progress, but not before `since`.
-    pub(super) fn moved_since(&self, since: Instant) -> Instant {
-        self.moved_at.map_or(since, |at| at.max(since))
+    /// When something slow last made progress.
+    pub(super) fn moved_at(&self) -> Option<Instant> {
+        self.moved_at
     }
 
     /// What readers have seen here is in the tree only from this version on, so `fsync` must cover that.

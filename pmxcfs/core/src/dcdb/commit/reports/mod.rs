@@ -63,14 +63,14 @@ impl Reports {
     }
 
     fn progress_of(&self, version: fn(DiskPosition) -> TreeVersion, facts: Facts<'_>) -> Progress {
-        let Some(entry) = facts.phase.entry() else {
+        let Some(entry) = facts.phase().entry() else {
             return Progress::default();
         };
         let is_offline = facts.is_offline();
         // A minority answers the callers of changes that the last session left uncommitted, so its ledger must be
         // synced first. If a power cut undid that record, those changes would be dropped although the disk has them.
         let is_safe = |active_from| !is_offline || facts.disk.synced().sequence >= active_from;
-        let counts = |position: DiskPosition| match facts.phase.active_from() {
+        let counts = |position: DiskPosition| match facts.phase().active_from() {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
                 version(position)
             }

@@ -181,7 +181,7 @@ impl Node {
                 }
                 (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
                 (Output::Leave(last), _) => {
-                    self.farewell = last.filter(|_| core.member.refused.is_none());
+                    self.farewell = last.filter(|_| core.member.readiness.refusal().is_none());
                     note("leaves");
                 }
                 (Output::Synchronized, _) => note("session"),
