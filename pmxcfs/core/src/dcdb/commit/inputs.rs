@@ -207,7 +207,9 @@ impl Committer {
 
     /// A datagram has arrived, from anywhere.
     pub fn handle_datagram(&mut self, datagram: &[u8]) {
-        self.reports.handle_datagram(datagram, &mut self.member);
+        if let Some(session) = self.member.entered_mut() {
+            self.reports.handle_datagram(datagram, session);
+        }
     }
 
     /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
@@ -426,8 +428,7 @@ impl Committer {
                     caught up";
         self.out.log_once(Severity::Warning, is_own, text);
         self.liveness.degraded.begin(now.at, self.member.version());
-        // The new session also answers the callers of the changes that the last one left uncommitted.
-        (self.view).delivered(&self.member, from, self.member.version());
+        self.view.degraded(&self.member, from);
         // Activate at once: changes that were under way are delivered right after the switch.
         self.activate(now);
     }

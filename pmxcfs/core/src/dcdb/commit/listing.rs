@@ -76,13 +76,13 @@ impl Listing {
         self.is_listed().then_some(()).ok_or(ProposeError::Unlisted)
     }
 
-    /// Whether a caller may make this change. A node that removes itself does so under a lock, which it has to release.
-    pub(super) fn admits(&self, op: &Op, member: &Member) -> Result<(), ProposeError> {
-        let is_own = |lock: &Arc<TreeEntry>| lock.is_dir() && lock.writer == member.own().node;
+    /// Whether a caller on the node `own` may make this change to the working tree.
+    ///
+    /// A node that removes itself does so under a lock, which it has to release.
+    pub(super) fn admits(&self, op: &Op, tree: &Tree, own: u32) -> Result<(), ProposeError> {
+        let is_own = |lock: &Arc<TreeEntry>| lock.is_dir() && lock.writer == own;
         self.check().or_else(|error| match op {
-            Op::Delete { path }
-                if is_lock_path(path) && member.tree().find(path).is_some_and(is_own) =>
-            {
+            Op::Delete { path } if is_lock_path(path) && tree.find(path).is_some_and(is_own) => {
                 Ok(())
             }
             _ => Err(error),

@@ -152,6 +152,11 @@ impl Member {
         self.session().filter(|_| self.has_entered())
     }
 
+    pub(super) fn entered_mut(&mut self) -> Option<&mut Session> {
+        let has_entered = self.has_entered();
+        self.participant.session_mut().filter(|_| has_entered)
+    }
+
     /// Whether what this member stores counts in its session.
     pub(super) fn is_active(&self) -> bool {
         self.phase.active_from().is_some()

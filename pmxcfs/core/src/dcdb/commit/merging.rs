@@ -4,11 +4,15 @@ use super::{
     Now, Outputs, Severity,
     callers::{Callers, Proposal, Who},
     disk::Disk,
-    member::Member,
     sequence::Sequence,
 };
 use crate::{
-    dcdb::{ProposeError, lineage::ledger},
+    dcdb::{
+        ProposeError,
+        lineage::{Standing, ledger},
+    },
+    group::NodeList,
+    memdb::Tree,
     merge::{Context, MergeQueue, Outcome, Step},
     numbers::TreeVersion,
     wire::note::Mark,
@@ -40,9 +44,26 @@ pub(super) struct Merging {
     awaits_others: bool,
 }
 
-/// The parts that carry out the steps of a merge.
+/// What a merge reads.
+pub(super) struct Facts<'a> {
+    /// The ID and the name of this node.
+    pub(super) id: u32,
+    pub(super) name: &'a str,
+    pub(super) nodes: &'a NodeList,
+    /// That of this member's last claim.
+    pub(super) nonce: u64,
+    /// The working tree, and its lineage.
+    pub(super) tree: &'a Tree,
+    pub(super) standing: &'a Standing,
+    /// Whether this node can make changes.
+    pub(super) may_submit: bool,
+    /// Whether the merges of other members have yet to arrive.
+    pub(super) has_others: bool,
+}
+
+/// What a merge changes.
 pub(super) struct Parts<'a> {
-    pub(super) member: &'a mut Member,
+    pub(super) queue: &'a mut MergeQueue,
     pub(super) disk: &'a mut Disk,
     pub(super) callers: &'a mut Callers,
     pub(super) out: &'a mut Outputs,
@@ -122,36 +143,29 @@ impl Merging {
         }
     }
 
-    /// Takes the steps that are possible. `may_submit`: whether this node can make changes. `has_others`: whether the
-    /// merges of other members have yet to arrive. Returns whether the merge has just finished, as far as it can.
-    pub(super) fn advance(
-        &mut self,
-        now: Now,
-        may_submit: bool,
-        has_others: bool,
-        parts: &mut Parts<'_>,
-    ) -> bool {
+    /// Takes the steps that are possible. Returns whether the merge has just finished, as far as it can.
+    pub(super) fn advance(&mut self, now: Now, facts: &Facts<'_>, parts: &mut Parts<'_>) -> bool {
         for (step, at, result) in parts.callers.take_for_merge() {
             self.answered(step, at, result);
         }
-        if parts.member.merge_queue().has_news(parts.member.tree()) {
+        if parts.queue.has_news(facts.tree) {
             self.wake();
         }
-        self.take_steps(now, may_submit, parts);
-        let queue = parts.member.merge_queue();
+        self.take_steps(now, facts, parts);
+        let queue = &*parts.queue;
         let is_stuck = matches!(self.state, State::Idle(_)) && !queue.is_waiting();
         let was_unfinished = self.is_unfinished();
         self.has_changes &= !is_stuck && queue.has_changes();
-        self.awaits_others &= has_others;
+        self.awaits_others &= facts.has_others;
         was_unfinished && !self.is_unfinished()
     }
 
-    fn take_steps(&mut self, now: Now, may_submit: bool, parts: &mut Parts<'_>) {
-        if parts.member.merge_queue().is_empty() && !self.is_active {
+    fn take_steps(&mut self, now: Now, facts: &Facts<'_>, parts: &mut Parts<'_>) {
+        if parts.queue.is_empty() && !self.is_active {
             return;
         }
         loop {
-            let queue = parts.member.participant.merge_queue_mut();
+            let queue = &mut *parts.queue;
             match &mut self.state {
                 State::Saving(state) if parts.disk.synced().sequence >= *state => {}
                 State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
@@ -164,38 +178,32 @@ impl Merging {
             }
             self.state = State::Ready;
             self.is_active = true;
-            if !may_submit {
+            if !facts.may_submit {
                 return;
             }
             self.step += 1;
-            self.state = self.next_step(now, parts);
+            self.state = self.next_step(now, facts, parts);
         }
     }
 
-    fn next_step(&self, now: Now, parts: &mut Parts<'_>) -> State {
+    fn next_step(&self, now: Now, facts: &Facts<'_>, parts: &mut Parts<'_>) -> State {
         let Parts {
-            member,
+            queue,
             disk,
             callers,
             out,
         } = parts;
         let context = Context {
-            id: member.own().node,
-            name: member.name.clone(),
-            members: member
-                .nodes
-                .nodes
-                .iter()
-                .map(|it| it.name.clone())
-                .collect(),
+            id: facts.id,
+            name: facts.name.to_owned(),
+            members: facts.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
             now: now.unix,
-            nonce: member.participant.nonce(),
-            past: member.standing().past(member.tree()),
-            lost_receipts: member.standing().lineage().lost_receipts,
+            nonce: facts.nonce,
+            past: facts.standing.past(facts.tree),
+            lost_receipts: facts.standing.lineage().lost_receipts,
         };
-        let app = &mut member.participant;
-        let version = app.version();
-        match app.next_merge_step(&context) {
+        let version = facts.tree.version();
+        match queue.next(facts.tree, &context) {
             Step::Save(rows) => {
                 let state = disk.edit(rows.into_iter().map(ledger::unmerged_edit).collect());
                 disk.want_synced(state);

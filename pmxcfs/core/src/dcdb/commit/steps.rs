@@ -10,9 +10,10 @@ use super::{
     group::Failure,
     liveness::Roster,
     member::{Entry, Member, Phase},
-    merging::Parts,
+    merging::{self, Parts},
     pulse::Beat,
     readiness::{MergeFacts, ReadyFacts},
+    view::Shown,
 };
 use crate::{
     dcdb::{
@@ -308,17 +309,40 @@ impl Committer {
         }
     }
 
+    /// Shows what is committed to readers, and gives the host a committed `corosync.conf`.
     fn show(&mut self) {
-        let Self {
-            member,
-            merging,
-            disk,
-            out,
-            ..
-        } = self;
-        if self.view.show(member, merging, disk, out) {
+        let shown = (self.view).publish(&self.member, &self.merging, &self.disk, &mut self.out);
+        self.record_shown(&shown);
+        // This reads the committed version and the wanted sync, which have just been recorded.
+        (self.view).release_conf(&self.member, &self.disk, &mut self.out);
+        if shown.is_released {
             self.callers.sync_at_least(self.view.version());
         }
+    }
+
+    /// Records in the lineage what is shown and committed.
+    fn record_shown(&mut self, shown: &Shown) {
+        for tree in &shown.trees {
+            self.member.participant.mark_shown(tree);
+        }
+        let Some(committed) = shown.committed else {
+            return;
+        };
+        let is_offline = self.member.has_entered() && self.member.is_offline();
+        let standing = self.member.standing();
+        let base = standing.lineage().offline.map(|offline| offline.base);
+        let first = base.or(is_offline.then(|| standing.committed()));
+        if first.is_some_and(|first| (standing.committed()..committed).contains(&first)) {
+            // Store the committed version now: the next election depends on it, and there may be no
+            // later transaction.
+            let state = self.disk.edit(Vec::new());
+            if base.is_none() {
+                // Sync it too. Otherwise the changes that the last session left uncommitted would be
+                // dropped after a power cut.
+                self.disk.want_synced(state);
+            }
+        }
+        self.member.participant.mark_committed(committed);
     }
 
     fn change_facts(&self, now: Now) -> Option<ChangeFacts> {
@@ -359,16 +383,25 @@ impl Committer {
         let may_submit =
             self.member.is_active() && self.accepts().is_ok() && self.view.follows(self.tree());
         let has_others = !self.member.readiness.has_all_merges(self.view.version());
+        let (id, nonce) = (self.member.own().node, self.member.participant.nonce());
+        let (queue, tree, standing) = self.member.participant.split_for_merge();
+        let facts = merging::Facts {
+            id,
+            name: &self.member.name,
+            nodes: &self.member.nodes,
+            nonce,
+            tree,
+            standing,
+            may_submit,
+            has_others,
+        };
         let mut parts = Parts {
-            member: &mut self.member,
+            queue,
             disk: &mut self.disk,
             callers: &mut self.callers,
             out: &mut self.out,
         };
-        if self
-            .merging
-            .advance(now, may_submit, has_others, &mut parts)
-        {
+        if self.merging.advance(now, &facts, &mut parts) {
             self.show();
         }
     }
@@ -490,8 +523,11 @@ impl Committer {
             route: self.reports.route(now.at, report_facts!(self)),
             shown: self.view.tree(),
             listing: &self.listing,
+            is_active: self.member.is_active(),
+            node_name: &self.member.name,
+            participant: &self.member.participant,
             callers: &mut self.callers,
-            member: &mut self.member,
+            dfsm: &mut self.member.dfsm,
             group: &mut self.group,
             pieces: &mut self.pieces,
             out: &mut self.out,

@@ -29,6 +29,17 @@ struct Pending {
     conf: Option<bool>,
 }
 
+/// The result of [`View::publish`], which the committer records in the lineage.
+#[derive(Debug)]
+pub(super) struct Shown {
+    /// The states that have left the queue, oldest first.
+    pub(super) trees: Vec<Tree>,
+    /// Up to which version the working tree is both shown and committed; `None` if it does not count as shown.
+    pub(super) committed: Option<TreeVersion>,
+    /// Whether a tree that was withheld for a merge has just been published.
+    pub(super) is_released: bool,
+}
+
 /// See [`Output::Conf`].
 #[derive(Clone, Debug)]
 struct HeldConf {
@@ -173,9 +184,20 @@ impl View {
         {
             self.unconfirmed_until = version;
         }
-        // A daemon that finds an offline change in its queue after a pause must not keep it from its readers while the
-        // next synchronization waits for a third daemon.
-        if from != member.own() && member.is_offline() {
+        self.may_be_answered(member, from, version);
+    }
+
+    /// The member `by` has degraded the session. The new one also answers the callers of the changes that the last one has
+    /// left uncommitted.
+    pub(super) fn degraded(&mut self, member: &Member, by: MemberId) {
+        self.may_be_answered(member, by, member.version());
+    }
+
+    /// In an offline session, the member `by` may answer the changes up to this version without this one. If this daemon
+    /// finds them in its queue after a pause, it must not keep them from its readers while the next synchronization waits
+    /// for a third daemon.
+    fn may_be_answered(&mut self, member: &Member, by: MemberId, version: TreeVersion) {
+        if by != member.own() && member.is_offline() {
             self.answered_until = version;
         }
     }
@@ -193,14 +215,14 @@ impl View {
         self.shown = self.shown.max((generation, version));
     }
 
-    /// Shows what is committed. Returns whether that ends the wait for a merge.
-    pub(super) fn show(
+    /// Publishes the states of the working tree that are committed.
+    pub(super) fn publish(
         &mut self,
-        member: &mut Member,
+        member: &Member,
         merging: &Merging,
-        disk: &mut Disk,
+        disk: &Disk,
         out: &mut Outputs,
-    ) -> bool {
+    ) -> Shown {
         let session = member.entered();
         let is_offline = session.is_some() && member.is_offline();
         let committed = session.map_or(TreeVersion::ZERO, Session::committed);
@@ -225,12 +247,12 @@ impl View {
         }
         // In an offline session, the tree that the daemon started with counts as shown only once the node reports
         // quorum or merges.
-        let mut is_seen = !is_offline || member.is_ready() || merging.is_active();
+        let is_seen = !is_offline || member.is_ready() || merging.is_active();
         // A merge needs the disk. Without it the node is read-only, and its readers follow the cluster.
         let withholds = merging.is_unfinished() && disk.trouble().is_none();
+        let mut trees = Vec::new();
         while let Some(publication) = self.take(version) {
-            is_seen = true;
-            member.participant.mark_shown(self.tree());
+            trees.push(publication.tree.clone());
             self.is_withheld |= withholds && publication.changes.is_none();
             if !self.is_withheld {
                 out.push(Output::Publish(publication.into()));
@@ -242,29 +264,16 @@ impl View {
             let (tree, changes) = (self.tree().clone(), None);
             out.push(Output::Publish(Publication { tree, changes }.into()));
         }
-        if is_seen && self.generation() == member.tree().generation() {
-            let shown = self.version().min(committed);
-            let standing = member.standing();
-            let base = standing.lineage().offline.map(|offline| offline.base);
-            let first = base.or(is_offline.then(|| standing.committed()));
-            if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
-                // Store the committed version now: the next election depends on it, and there may be no
-                // later transaction.
-                let state = disk.edit(Vec::new());
-                if base.is_none() {
-                    // Sync it too. Otherwise the changes that the last session left uncommitted would be
-                    // dropped after a power cut.
-                    disk.want_synced(state);
-                }
-            }
-            member.participant.mark_committed(shown);
+        let is_seen = (is_seen || !trees.is_empty()) && self.follows(member.tree());
+        Shown {
+            trees,
+            committed: is_seen.then(|| self.version().min(committed)),
+            is_released,
         }
-        self.release_conf(member, disk, out);
-        is_released
     }
 
     /// Gives the host its `corosync.conf` once nothing can undo or replace that.
-    fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
+    pub(super) fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
         if self.is_conf_withheld
             && let Some(conf) = member.tree().find(CONF.as_bytes())
             && conf.changed() <= member.known_committed()

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     dfsm::{App as _, Violation},
     memdb::{Digest, Tree},
-    merge::{self, MergeQueue, Step},
+    merge::MergeQueue,
     numbers::{SessionId, TreeVersion},
     wire::{
         MemberId,
@@ -148,8 +148,9 @@ impl Participant {
         &mut self.merge_queue
     }
 
-    pub(super) fn next_merge_step(&mut self, context: &merge::Context) -> Step {
-        self.merge_queue.next(self.replica.tree(), context)
+    /// The merge queue, and what a merge reads while it changes that.
+    pub(super) fn split_for_merge(&mut self) -> (&mut MergeQueue, &Tree, &Standing) {
+        (&mut self.merge_queue, self.replica.tree(), &self.standing)
     }
 
     pub(super) fn poll_event(&mut self) -> Option<Event> {

@@ -8,11 +8,12 @@ use crate::{
     dcdb::{
         ProposeError, Replica,
         commit::{
-            Mcast, Now, Outputs, Severity, group::GroupMembership, listing::Listing,
-            member::Member, pieces::Pieces,
+            Mcast, Now, Outputs, Severity, group::GroupMembership, listing::Listing, pieces::Pieces,
         },
         guard,
+        participant::Participant,
     },
+    dfsm::Dfsm,
     group::McastError,
     memdb::{Op, OpError, Tree},
     wire::{
@@ -50,10 +51,15 @@ impl Proposal {
 /// One attempt to send the parked changes: the parts that it uses, and the facts that hold meanwhile.
 pub(in crate::dcdb::commit) struct Sending<'a> {
     pub(crate) callers: &'a mut Callers,
-    pub(crate) member: &'a mut Member,
+    /// Numbers the messages.
+    pub(crate) dfsm: &'a mut Dfsm,
     pub(crate) group: &'a mut GroupMembership,
     pub(crate) pieces: &'a mut Pieces,
     pub(crate) out: &'a mut Outputs,
+    pub(crate) participant: &'a Participant,
+    pub(crate) node_name: &'a str,
+    /// Whether what this member stores counts in its session.
+    pub(crate) is_active: bool,
     /// The tree that readers see.
     pub(crate) shown: &'a Tree,
     pub(crate) listing: &'a Listing,
@@ -178,7 +184,7 @@ impl Sending<'_> {
             }
         }
         let (subtype, payload) = (message.subtype(), message.encode());
-        let (count, bytes) = self.member.dfsm.make_normal(now.unix, subtype, payload);
+        let (count, bytes) = self.dfsm.make_normal(now.unix, subtype, payload);
         let route = if mark.allows_direct() {
             self.route
         } else {
@@ -206,19 +212,18 @@ impl Sending<'_> {
             (proposal.who, proposal.mark),
             (Who::Caller(_), Mark::IfVersion(_))
         ) && holds(self.shown)
-            && !holds(self.member.tree())
+            && !holds(self.participant.tree())
     }
 
     fn may_send(&mut self, now: Now, who: Who) -> bool {
-        let is_active = self.member.is_active();
-        if !is_active && !self.group.has_unsent() {
+        if !self.is_active && !self.group.has_unsent() {
             // The change waits for the session, so this time does not count as Corosync being busy.
             self.group.end_busy();
         }
         // Changes wait until an adopted tree is shown. Otherwise an answer could refer to files that the
         // caller cannot see yet.
-        is_active
-            && self.shown.generation() == self.member.tree().generation()
+        self.is_active
+            && self.shown.generation() == self.participant.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
             && (matches!(who, Who::Merge(..)) || !self.holds_callers)
@@ -226,12 +231,14 @@ impl Sending<'_> {
 
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {
         if let Who::Caller(_) = proposal.who {
-            self.listing.admits(&proposal.op, self.member)?;
+            let own = self.dfsm.own().node;
+            self.listing
+                .admits(&proposal.op, self.participant.tree(), own)?;
         }
-        if matches!(proposal.op, Op::Save { .. }) && !self.member.participant.takes_saves() {
+        if matches!(proposal.op, Op::Save { .. }) && !self.participant.takes_saves() {
             return Err(OpError::Unsupported.into());
         }
-        let tree = self.member.tree();
+        let tree = self.participant.tree();
         if proposal
             .generation
             .is_some_and(|it| it != tree.generation())
@@ -240,15 +247,13 @@ impl Sending<'_> {
         }
         // Legacy members ignore marks, so the operation is rewritten to what its mark means for this tree.
         let op = self
-            .member
             .participant
             .replica()
             .marked(proposal.op.clone(), proposal.mark);
         let op = guard::checked(tree, op.ok_or(OpError::Exists)?)?;
         // The merge has its own rules for a configuration that was repaired in local mode.
         if let Who::Caller(_) = proposal.who {
-            let check =
-                |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, &self.member.name);
+            let check = |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, self.node_name);
             match guard::check_conf(tree, &op, || None, check) {
                 Err(ProposeError::InvalidContent(text)) => {
                     self.out.log(Severity::Warning, text.clone());

@@ -26,7 +26,10 @@ use super::{
     paths::{Datagram, Found, Obstacle, Paths},
 };
 use crate::{
-    dcdb::commit::{group::GroupMembership, member::Member},
+    dcdb::{
+        commit::{group::GroupMembership, member::Member},
+        session::Session,
+    },
     numbers::TreeVersion,
     timing::{
         ARRIVAL, FALLBACK_PAUSE, FEW, LARGE_GROUP_WAIT, ON_PROBATION, REPEAT, SLOW_PROBE, excess,
@@ -174,11 +177,10 @@ impl Reports {
         self.direct.exchange.paths.as_mut()?.poll()
     }
 
-    pub(crate) fn handle_datagram(&mut self, datagram: &[u8], own: &mut Member) {
+    pub(crate) fn handle_datagram(&mut self, datagram: &[u8], session: &mut Session) {
         let exchange = &mut self.direct.exchange;
-        let paths = exchange.paths.as_mut().filter(|_| own.has_entered());
-        let received = paths.and_then(|paths| paths.receive(datagram));
-        let Some(((from, note), session)) = received.zip(own.participant.session_mut()) else {
+        let paths = exchange.paths.as_mut();
+        let Some((from, note)) = paths.and_then(|paths| paths.receive(datagram)) else {
             return;
         };
         match note {
