@@ -2,17 +2,18 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{Committer, Now, Output, Severity, readiness::Refusal};
+use super::{Committer, Now, Output, Severity, readiness::Refusal, too_old::Verdict};
 use crate::{
     dcdb::{
         event::{Admission, Delivered, Event},
-        lineage::candidacy::Condition,
+        lineage::candidacy::{Condition, TooOld},
         participant::{Call, Context},
     },
     dfsm::{Action, Dfsm, Mode},
     layout::BACKUP_REQUEST,
     memdb::{Change, Tree},
     merge::missing_holders,
+    timing::TOO_OLD_PAUSE,
     wire::{MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage},
 };
 
@@ -205,6 +206,19 @@ impl Committer {
         }
     }
 
+    /// See [`Event::TooOld`].
+    fn meet_too_old(&mut self, now: Now, old: &TooOld) {
+        match (self.too_old).meet(&self.member, old, &mut self.group, &mut self.out) {
+            Verdict::Stay => self.member.readiness.outvote_old_nodes(),
+            Verdict::GiveWay(refusal) => {
+                self.note_refusal(refusal);
+                self.out.push(Output::Leave(None));
+                self.start_over(now.at + TOO_OLD_PAUSE);
+                self.callers.abort_all(&mut self.out);
+            }
+        }
+    }
+
     /// See [`Event::Foreign`].
     fn meet_foreign(&mut self, node: u32) {
         let text = format!(
@@ -231,7 +245,7 @@ impl Committer {
     }
 
     /// Makes this node read-only, and logs why unless that is known already.
-    pub(super) fn note_refusal(&mut self, refusal: Refusal) {
+    fn note_refusal(&mut self, refusal: Refusal) {
         if self.member.readiness.refuse(&refusal) {
             self.out.log(Severity::Error, refusal.text());
         }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     dcdb::{ProposeError, StorageError, participant::Participant},
     dfsm::Mode,
-    group::NodeList,
+    group::{NodeList, Tally},
     memdb::{Op, is_lock_path},
     numbers::TreeVersion,
     timing::Limits,
@@ -130,6 +130,16 @@ impl Committer {
         self.pieces.handle_pause();
     }
 
+    /// Lets the members continue without the changes that they may have missed. Returns whether they were waiting.
+    pub fn stop_waiting(&mut self, now: Now) -> bool {
+        let was_waiting = self.up_to_date.stop_waiting(&self.member, &mut self.out);
+        if was_waiting && !self.member.is_alone() {
+            // The others learn of it from this member's claim.
+            self.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
+        }
+        was_waiting
+    }
+
     /// Rejects changes from now on, answers all callers, and has the last state stored.
     pub fn stop(&mut self) {
         self.member.readiness.stop();
@@ -170,6 +180,17 @@ impl Committer {
     pub fn handle_broken_ring(&mut self, now: Now) {
         self.up_to_date.handle_broken_ring();
         self.apply_quorum(now, self.up_to_date.quorum());
+    }
+
+    /// The host has been suspended, and the others may have worked without it, although no loss of quorum was reported. To be
+    /// called just before the change of members that shows them gone.
+    pub fn handle_absence(&mut self) {
+        self.up_to_date.handle_break(&self.member);
+    }
+
+    /// The messaging daemon has this tally. Unless it has just been connected, all its reports up to then have been handled.
+    pub fn handle_tally(&mut self, tally: Tally) {
+        self.up_to_date.handle_tally(tally);
     }
 
     pub(super) fn apply_quorum(&mut self, now: Now, quorum: QuorumState) {
@@ -394,7 +415,11 @@ impl Committer {
                     self.exclude(now, member, from == own);
                 }
             }
-            _ => self.handle_liveness_note(now.at, from, control),
+            _ => {
+                let (member, callers) = (&self.member, &self.callers);
+                let (group, out) = (&mut self.group, &mut self.out);
+                (self.liveness).handle_note(now.at, (from, control), member, callers, group, out);
+            }
         }
     }
 

@@ -27,15 +27,18 @@
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
-/// The facts for [`liveness::Watch`]. Unlike a method, a macro borrows only these fields of the committer.
+/// The facts for [`liveness::Watch`]. Unlike a method, a macro borrows only these fields.
 macro_rules! facts {
     ($committer:ident) => {
+        facts!($committer.liveness, &$committer.member, &$committer.callers)
+    };
+    ($liveness:expr, $member:expr, $callers:expr) => {
         $crate::dcdb::commit::liveness::Facts {
-            member: &$committer.member,
-            callers: &$committer.callers,
-            roster: &$committer.liveness.roster,
-            lease: &$committer.liveness.lease,
-            degraded: &$committer.liveness.degraded,
+            member: $member,
+            callers: $callers,
+            roster: &$liveness.roster,
+            lease: &$liveness.lease,
+            degraded: &$liveness.degraded,
         }
     };
 }
@@ -70,7 +73,6 @@ mod member;
 mod merging;
 mod pace;
 mod pieces;
-mod probes;
 mod pulse;
 mod readiness;
 mod reports;
@@ -271,6 +273,12 @@ impl Committer {
     #[must_use]
     pub fn is_quorate(&self) -> bool {
         self.member.is_ready() && self.listing.is_listed()
+    }
+
+    /// Whether the messaging daemon reports quorum, even if this member waits.
+    #[must_use]
+    pub fn has_reported_quorum(&self) -> bool {
+        self.up_to_date.has_reported_quorum()
     }
 
     /// When [`Self::advance`] is due if nothing happens before.

@@ -13,11 +13,13 @@ use super::{
     merging::{self, Parts},
     pulse::Beat,
     readiness::{MergeFacts, ReadyFacts},
+    sequence::Sequence,
     view::Shown,
 };
 use crate::{
     dcdb::{
         ProposeError,
+        lineage::record::Record,
         session::{Kind, Session},
     },
     group::McastError,
@@ -53,7 +55,7 @@ impl Committer {
         self.report(now);
         self.watch_members(now, beat);
         self.update_readiness(now);
-        self.note_up_to_date();
+        self.up_to_date.note_progress(&self.member);
         (self.listing).update(self.view.tree(), &self.member, &mut self.out);
         self.write_id(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
@@ -164,6 +166,34 @@ impl Committer {
         }
     }
 
+    /// Withholds quorum from a member that may have missed changes, and otherwise keeps its record current.
+    fn check_up_to_date(&mut self, now: Now) {
+        if self.up_to_date.is_settled() {
+            return;
+        }
+        let is_grace_over = self.is_grace_over(now);
+        (self.up_to_date).update_wait(&self.member, is_grace_over, &mut self.out);
+        let quorum = self.up_to_date.quorum();
+        if quorum.is_quorate != self.member.quorum.is_quorate {
+            self.apply_quorum(now, quorum);
+        }
+        if let Some(change) = self.up_to_date.update_record(&self.member) {
+            let state = self.set_record(change.record);
+            if change.adds_member {
+                self.up_to_date.replace_record_at(state);
+            }
+            if change.needs_sync {
+                self.disk.want_synced(state);
+            }
+        }
+    }
+
+    /// Returns the state of the database that has this record.
+    pub(super) fn set_record(&mut self, record: Option<Record>) -> Sequence {
+        self.member.participant.set_record(record);
+        self.disk.standing_changed()
+    }
+
     /// This member has the tree of a new session, at this version.
     pub(super) fn begin(&mut self, now: Now, version: TreeVersion) {
         let Some(kind) = self.member.session().map(|session| session.kind) else {
@@ -234,7 +264,7 @@ impl Committer {
     }
 
     /// Whether a minority has given the daemons of the other nodes in its ring enough time to arrive.
-    pub(super) fn is_grace_over(&self, now: Now) -> bool {
+    fn is_grace_over(&self, now: Now) -> bool {
         let own = &self.member;
         let has_waited = own.phase().grace_ends().is_none_or(|end| now.at >= end);
         own.is_whole() || has_waited && (!self.expects_changes(now) || own.is_degraded())
@@ -442,7 +472,14 @@ impl Committer {
             if failed_disk.take_report(now.at, &self.member, roster, has_failed) {
                 self.group.send_control(Control::Disk { has_failed });
             }
-            self.probe_if_due(now.at);
+            let (member, callers) = (&self.member, &self.callers);
+            let is_merging = self.merging.is_unfinished();
+            if let Some(probe) = self
+                .liveness
+                .next_probe(now.at, member, callers, is_merging)
+            {
+                self.group.send_control(probe);
+            }
         }
     }
 

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | less than half of the votes | they do |
 //! | exactly half | they do, unless one of them is writable and this node is not |
-//! | more than half | this member; it is read-only, and tries again after [`TOO_OLD_PAUSE`] |
+//! | more than half | this member; it is read-only, and tries again after [`TOO_OLD_PAUSE`](crate::timing::TOO_OLD_PAUSE) |
 //!
 //! So an old node that returns does not drive out the others, and a node that was upgraded too early does not drive out
 //! a cluster that works.
@@ -23,13 +23,21 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Committer, Now, Output, Severity, liveness::checksum, member::Member, readiness::Refusal,
+    Outputs, Severity, group::GroupMembership, liveness::checksum, member::Member,
+    readiness::Refusal,
 };
 use crate::{
     dcdb::lineage::candidacy::TooOld,
-    timing::TOO_OLD_PAUSE,
     wire::{control::Control, level::OLDEST_RELEASE},
 };
+
+/// What this member does after it has met members that are too old.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    Stay,
+    /// It leaves the group to them, and is read-only for this reason.
+    GiveWay(Refusal),
+}
 
 /// The nodes whose daemons were too old when this member last met them, as long as their hosts stay in the ring.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +59,7 @@ impl TooOldNodes {
     }
 
     /// Whether it is this member that has to leave. `is_old_writable`: whether one of the old members is writable.
-    fn prevail(&self, own: &Member, is_old_writable: bool) -> bool {
+    fn must_give_way(&self, own: &Member, is_old_writable: bool) -> bool {
         let votes = own.participant.votes();
         let others = votes.0.keys().filter(|node| !self.0.contains(node));
         if votes.is_majority(others.copied()) {
@@ -60,46 +68,38 @@ impl TooOldNodes {
         let is_writable = own.is_ready() && own.readiness.refusal().is_none();
         votes.is_majority(self.0.iter().copied()) || is_old_writable && !is_writable
     }
-}
 
-impl Committer {
-    /// This member sits out a synchronization, because the `old` members are too old for it.
-    pub(super) fn meet_too_old(&mut self, now: Now, old: &TooOld) {
-        let known = self.too_old.0.clone();
-        self.too_old.forget_members(&self.member);
-        self.too_old
-            .0
-            .extend(old.members.iter().map(|member| member.node));
-        if self.too_old.prevail(&self.member, old.is_serving) {
-            return self.give_way(now);
+    /// Decides who leaves, now that this member has met the `old` ones. If they must, this asks them to.
+    pub(super) fn meet(
+        &mut self,
+        own: &Member,
+        old: &TooOld,
+        group: &mut GroupMembership,
+        out: &mut Outputs,
+    ) -> Verdict {
+        let known = self.0.clone();
+        self.forget_members(own);
+        self.0.extend(old.members.iter().map(|member| member.node));
+        if self.must_give_way(own, old.is_serving) {
+            return Verdict::GiveWay(Refusal::TooOldNodes(format!(
+                "pmxcfs on {} is older than {OLDEST_RELEASE}, so this node stays out of the cluster; \
+                 upgrade it there, or install {OLDEST_RELEASE} here until all nodes have that",
+                self.names(own).join(", ")
+            )));
         }
-        let has_given_way = self.member.readiness.has_given_way();
-        self.member.readiness.outvote_old_nodes();
         for &member in &old.members {
             // No group has these members, so all but the target ignore the note, and the target never finds it outdated.
             let among = checksum([member, member].into_iter());
-            self.group.send_control(Control::Exclude { member, among });
-            if has_given_way || !known.contains(&member.node) {
+            group.send_control(Control::Exclude { member, among });
+            if own.readiness.has_given_way() || !known.contains(&member.node) {
                 let text = format!(
                     "pmxcfs on {} is older than {OLDEST_RELEASE}, and is turned away; upgrade it there, or \
                      stop pve-cluster there until you can",
-                    self.member.name_of(member.node)
+                    own.name_of(member.node)
                 );
-                self.out.log(Severity::Error, text);
+                out.log(Severity::Error, text);
             }
         }
-    }
-
-    /// Leaves the group to the old members.
-    fn give_way(&mut self, now: Now) {
-        let text = format!(
-            "pmxcfs on {} is older than {OLDEST_RELEASE}, so this node stays out of the cluster; \
-             upgrade it there, or install {OLDEST_RELEASE} here until all nodes have that",
-            self.too_old.names(&self.member).join(", ")
-        );
-        self.note_refusal(Refusal::TooOldNodes(text));
-        self.out.push(Output::Leave(None));
-        self.start_over(now.at + TOO_OLD_PAUSE);
-        self.callers.abort_all(&mut self.out);
+        Verdict::Stay
     }
 }

@@ -25,9 +25,7 @@
 //! - a member becomes up to date only when no record on another member's disk leaves it out. Otherwise it could continue
 //!   alone, and that member could begin afterwards.
 
-use super::{
-    Committer, Now, QuorumState, Severity, disk::Disk, member::Member, sequence::Sequence,
-};
+use super::{Outputs, QuorumState, Severity, disk::Disk, member::Member, sequence::Sequence};
 use crate::{
     dcdb::{
         lineage::{
@@ -67,7 +65,27 @@ pub(super) struct UpToDate {
     is_settled: bool,
 }
 
+/// A new record, for the committer to store.
+#[derive(Debug)]
+pub(super) struct RecordChange {
+    pub(super) record: Option<Record>,
+    /// Whether the old record leaves out a member. The committer then calls [`UpToDate::replace_record_at`].
+    pub(super) adds_member: bool,
+    /// Whether it needs a sync of its own.
+    pub(super) needs_sync: bool,
+}
+
 impl UpToDate {
+    /// Whether the messaging daemon reports quorum, even if this member waits.
+    pub(super) fn has_reported_quorum(&self) -> bool {
+        self.reported.is_quorate
+    }
+
+    /// Whether neither the wait nor the record can change, until quorum or the session does.
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_settled
+    }
+
     /// What this member's next claim says, except for its record.
     pub(super) fn knowledge(&self, own: &Member, disk: &Disk) -> Knowledge {
         let recorded = own.standing().record().and_then(|it| it.tally);
@@ -99,7 +117,7 @@ impl UpToDate {
     }
 
     /// Another partition may have had quorum.
-    fn handle_break(&mut self, own: &Member) {
+    pub(super) fn handle_break(&mut self, own: &Member) {
         self.evidence.handle_break();
         (self.is_up_to_date, self.tally) = (false, None);
         (self.lost_after, self.is_settled) = (Some(own.participant.nonce()), false);
@@ -107,6 +125,10 @@ impl UpToDate {
 
     pub(super) fn handle_broken_ring(&mut self) {
         (self.is_report_outdated, self.tally) = (true, None);
+    }
+
+    pub(super) fn handle_tally(&mut self, tally: Tally) {
+        (self.tally, self.is_settled) = (Some(tally), false);
     }
 
     pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &Member) {
@@ -122,6 +144,95 @@ impl UpToDate {
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
         (self.is_up_to_date, self.is_settled) = (false, false);
+    }
+
+    /// An administrator lets the members continue without the changes that they may have missed. Returns whether they were
+    /// waiting.
+    pub(super) fn stop_waiting(&mut self, own: &Member, out: &mut Outputs) -> bool {
+        if !self.is_waiting || !own.has_entered() {
+            return false;
+        }
+        let text = "an administrator has ended the wait: this node continues without the changes \
+                    that it may have missed";
+        out.log(Severity::Warning, text);
+        (self.is_up_to_date, self.evidence.is_continued) = (true, true);
+        true
+    }
+
+    /// Begins or ends the wait. It begins only once the other daemons have had time to arrive (`is_grace_over`), and callers
+    /// wait meanwhile.
+    pub(super) fn update_wait(&mut self, own: &Member, is_grace_over: bool, out: &mut Outputs) {
+        let session = own.entered().filter(|_| self.reported.is_quorate);
+        self.missing = session.map_or(Vec::new(), |it| self.missing_copies(own, it));
+        let was_waiting = self.is_waiting;
+        self.is_waiting = !self.missing.is_empty() && (was_waiting || is_grace_over);
+        if !was_waiting && let Some(text) = self.explain(own) {
+            out.log(Severity::Error, text);
+        }
+    }
+
+    /// The change that makes the record name the members of this session, if they may continue and one is needed.
+    pub(super) fn update_record(&mut self, own: &Member) -> Option<RecordChange> {
+        let session = own.entered().filter(|_| self.missing.is_empty())?;
+        let is_minority = session.kind == Kind::Minority;
+        if is_minority && !self.reported.is_quorate {
+            return None;
+        }
+        let mut nodes = Vec::from_iter(session.members().map(|it| it.node));
+        nodes.sort_unstable();
+        nodes.dedup();
+        let others = nodes.iter().copied().filter(|it| *it != own.own().node);
+        let others = Vec::from_iter(others);
+        let recorded = own.standing().record();
+        let adds_member =
+            recorded.is_some_and(|it| others.iter().any(|node| !it.companions.contains(node)));
+        // Forced quorum does not show that the other nodes have none.
+        let is_only_side = !is_minority || !(self.is_report_outdated || self.reported.is_forced);
+        let whole = WholeRecord::new(nodes);
+        if is_only_side && !self.evidence.whole_records.contains(&whole) {
+            self.evidence.whole_records.push(whole);
+        }
+        // An outdated tally does no harm, and erasing it would take another transaction.
+        let tally = self.tally.or(recorded.and_then(|it| it.tally));
+        let record = is_only_side.then(|| Record {
+            companions: others,
+            majority: last_majority(own, session),
+            tally: tally.filter(|_| is_minority),
+        });
+        if !(is_only_side || adds_member) || record.as_ref() == recorded {
+            return None;
+        }
+        // A tally is of no use after a power cut.
+        let lasting = |it: &Record| (it.companions.clone(), it.majority);
+        let is_news = record.as_ref().map(lasting) != recorded.map(lasting);
+        Some(RecordChange {
+            record,
+            adds_member,
+            // Otherwise the sync with which the session begins covers it.
+            needs_sync: adds_member || is_news && own.is_active() && is_minority,
+        })
+    }
+
+    /// This state of the database replaces a record that has left out a member.
+    pub(super) fn replace_record_at(&mut self, state: Sequence) {
+        self.record_ends = state;
+    }
+
+    /// Marks this member as up to date once it could continue without the others.
+    pub(super) fn note_progress(&mut self, own: &Member) {
+        let may_continue = own.quorum.is_quorate && self.missing.is_empty();
+        let Some(session) = own.entered().filter(|_| may_continue) else {
+            return;
+        };
+        self.evidence.is_continued = true;
+        // A record is of use only if every majority includes one of its holders.
+        let is_promised = session.kind.own_term().is_some() && own.is_active();
+        let holders = &self.evidence.holders;
+        let have_records_ended = is_promised
+            || self.evidence.has_older_member
+            || holders.iter().all(|holder| session.is_counted(*holder));
+        self.is_up_to_date |= have_records_ended && own.readiness.has_all_merges(own.version());
+        self.is_settled = self.is_up_to_date;
     }
 
     /// The nodes that this member waits for.
@@ -194,141 +305,4 @@ fn only_votes(tree: &Tree, node: &str) -> bool {
         let mut words = marks.split(u8::is_ascii_whitespace);
         words.any(|word| word == ONLY_VOTES.as_bytes())
     })
-}
-
-impl Committer {
-    /// Whether the messaging daemon reports quorum, even if this member waits.
-    #[must_use]
-    pub fn has_reported_quorum(&self) -> bool {
-        self.up_to_date.reported.is_quorate
-    }
-
-    /// The host has stood still, and the others may have worked without it, although no loss of quorum was reported. To be
-    /// called just before the change of members that shows them gone.
-    pub fn handle_absence(&mut self) {
-        self.up_to_date.handle_break(&self.member);
-    }
-
-    /// The messaging daemon has this tally. Unless it has just been connected, all its reports up to then have been handled.
-    pub fn handle_tally(&mut self, tally: Tally) {
-        (self.up_to_date.tally, self.up_to_date.is_settled) = (Some(tally), false);
-    }
-
-    /// Lets the members go on without the changes that they may have missed. Returns whether they were waiting.
-    pub fn stop_waiting(&mut self, now: Now) -> bool {
-        if !self.up_to_date.is_waiting || !self.member.has_entered() {
-            return false;
-        }
-        let text = "an administrator has ended the wait: this node continues without the changes \
-                    that it may have missed";
-        self.out.log(Severity::Warning, text);
-        self.up_to_date.is_up_to_date = true;
-        self.up_to_date.evidence.is_continued = true;
-        if !self.member.is_alone() {
-            // The others learn of it from this member's claim.
-            self.drive(now, |dfsm, _| dfsm.synchronize_again(now.steady));
-        }
-        true
-    }
-
-    /// Withholds quorum from a member that may have missed changes, and otherwise keeps its record.
-    pub(super) fn check_up_to_date(&mut self, now: Now) {
-        if self.up_to_date.is_settled {
-            return;
-        }
-        self.update_wait(now);
-        let quorum = self.up_to_date.quorum();
-        if quorum.is_quorate != self.member.quorum.is_quorate {
-            self.apply_quorum(now, quorum);
-        }
-        if self.member.has_entered() && self.up_to_date.missing.is_empty() {
-            self.update_record();
-        }
-    }
-
-    /// A minority first gives the other daemons time to arrive, as it would before it goes on. Callers wait meanwhile.
-    fn update_wait(&mut self, now: Now) {
-        let (own, state) = (&self.member, &self.up_to_date);
-        let session = own.entered().filter(|_| state.reported.is_quorate);
-        let missing = session.map_or(Vec::new(), |it| state.missing_copies(own, it));
-        let is_waiting = !missing.is_empty() && (state.is_waiting || self.is_grace_over(now));
-        let state = &mut self.up_to_date;
-        let was_waiting = std::mem::replace(&mut state.is_waiting, is_waiting);
-        state.missing = missing;
-        if !was_waiting && let Some(text) = state.explain(own) {
-            self.out.log(Severity::Error, text);
-        }
-    }
-
-    /// Makes the record name the members of this session, which does not wait.
-    fn update_record(&mut self) {
-        let (own, state) = (&self.member, &mut self.up_to_date);
-        let Some(session) = own.session() else {
-            return;
-        };
-        let is_minority = session.kind == Kind::Minority;
-        if is_minority && !state.reported.is_quorate {
-            return;
-        }
-        let mut nodes = Vec::from_iter(session.members().map(|it| it.node));
-        nodes.sort_unstable();
-        nodes.dedup();
-        let others = nodes.iter().copied().filter(|it| *it != own.own().node);
-        let others = Vec::from_iter(others);
-        let recorded = own.standing().record();
-        let leaves_out =
-            recorded.is_some_and(|it| others.iter().any(|node| !it.companions.contains(node)));
-        // Forced quorum does not show that the other nodes have none.
-        let is_only_side = !is_minority || !(state.is_report_outdated || state.reported.is_forced);
-        let whole = WholeRecord::new(nodes);
-        if is_only_side && !state.evidence.whole_records.contains(&whole) {
-            state.evidence.whole_records.push(whole);
-        }
-        // An outdated tally does no harm, and erasing it would take another transaction.
-        let tally = state.tally.or(recorded.and_then(|it| it.tally));
-        let record = is_only_side.then(|| Record {
-            companions: others,
-            majority: last_majority(own, session),
-            tally: tally.filter(|_| is_minority),
-        });
-        if !(is_only_side || leaves_out) || record.as_ref() == recorded {
-            return;
-        }
-        // A tally is of no use after a power cut.
-        let lasting = |it: &Record| (it.companions.clone(), it.majority);
-        let is_news = record.as_ref().map(lasting) != recorded.map(lasting);
-        let stored = self.set_record(record);
-        if leaves_out {
-            self.up_to_date.record_ends = stored;
-        }
-        // Otherwise the sync with which the session begins covers it.
-        if leaves_out || is_news && self.member.is_active() && is_minority {
-            self.disk.want_synced(stored);
-        }
-    }
-
-    pub(super) fn set_record(&mut self, record: Option<Record>) -> Sequence {
-        self.member.participant.set_record(record);
-        self.disk.standing_changed()
-    }
-
-    /// Notes when this member could continue without the others.
-    pub(super) fn note_up_to_date(&mut self) {
-        let (own, state) = (&self.member, &mut self.up_to_date);
-        let Some(session) = own
-            .entered()
-            .filter(|_| own.quorum.is_quorate && state.missing.is_empty())
-        else {
-            return;
-        };
-        state.evidence.is_continued = true;
-        // A record is of use only if every majority includes one of its holders.
-        let is_promised = session.kind.own_term().is_some() && own.is_active();
-        let holders = &state.evidence.holders;
-        let have_records_ended = is_promised
-            || state.evidence.has_older_member
-            || holders.iter().all(|holder| session.is_counted(*holder));
-        state.is_up_to_date |= have_records_ended && own.readiness.has_all_merges(own.version());
-        state.is_settled = state.is_up_to_date;
-    }
 }

@@ -9,6 +9,7 @@
 //! | `watch` | for how long each member has held this one up |
 //! | `congestion` | for the watch, whether most members are late, so that none is to blame |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
+//! | `probes` | nothing: it builds this member's probes, and passes the notes about leases to the other parts |
 //! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
 //! | `failed_disk` | whether this member stays in the group although its disk has failed |
 //! | `absent` | which members have left, and are expected back |
@@ -19,6 +20,7 @@ mod congestion;
 mod degraded;
 mod failed_disk;
 mod lease;
+mod probes;
 mod roll;
 mod roster;
 mod stall;
