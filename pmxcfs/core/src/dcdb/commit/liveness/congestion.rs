@@ -72,8 +72,8 @@ impl Congestion {
 
     /// Notes how the answers arrive for which this member waits. Returns whether one of many has just arrived.
     pub(super) fn update(&mut self, now: Instant, facts: Facts<'_>) -> bool {
-        let wait = facts.limits().is_large.then(|| longest_wait(facts));
-        self.observe(now, wait.flatten(), facts.members().count())
+        let wait = facts.member.limits().is_large.then(|| longest_wait(facts));
+        self.observe(now, wait.flatten(), facts.member.members().count())
     }
 
     fn observe(&mut self, now: Instant, wait: Option<(Wait, usize)>, members: usize) -> bool {
@@ -102,13 +102,13 @@ impl Congestion {
 
 /// What this member has been waiting for the longest, and from how many members.
 fn longest_wait(facts: Facts<'_>) -> Option<(Wait, usize)> {
-    let Some(session) = facts.entered() else {
-        let (step, members) = facts.dfsm.awaited();
+    let Some(session) = facts.member.entered() else {
+        let (step, members) = facts.member.dfsm.awaited();
         return Some((Wait::Step(step), members.len()));
     };
     let barrier = facts.lease.barrier_waits().map(|(_, version)| version);
     let stage = match facts.callers.first_sync() {
-        _ if !facts.is_active() => Stage::Promise,
+        _ if !facts.member.is_active() => Stage::Promise,
         Some(version) => Stage::Sync(version),
         None => session.stage(facts.callers.first_version().or(barrier)?),
     };

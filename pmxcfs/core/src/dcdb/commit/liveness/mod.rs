@@ -26,7 +26,7 @@ mod roster;
 mod stall;
 mod watch;
 
-use std::{ops::Deref, time::Instant};
+use std::time::Instant;
 
 pub use self::lease::Reads;
 use self::{
@@ -47,14 +47,6 @@ pub(super) struct Facts<'a> {
     pub(super) roster: &'a Roster,
     pub(super) lease: &'a OwnLease,
     pub(super) degraded: &'a Degraded,
-}
-
-impl Deref for Facts<'_> {
-    type Target = Member;
-
-    fn deref(&self) -> &Member {
-        self.member
-    }
 }
 
 #[derive(Clone, Debug, Default)]

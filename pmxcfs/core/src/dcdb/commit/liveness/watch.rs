@@ -135,17 +135,19 @@ impl Watch {
 
     /// Plans the next probe, for when this member will have waited for others for longer than `usual`.
     pub(crate) fn plan(&mut self, now: Instant, facts: Facts<'_>, usual: Duration) {
-        let (limits, calm) = (facts.limits(), self.congested_until());
+        let (limits, calm) = (facts.member.limits(), self.congested_until());
         // An inactive minority waits for its grace period to end, not for any of its members.
-        let is_in_grace = facts.has_entered() && facts.is_offline();
-        let is_unsettled = facts.participant.doubts_order() || left_out_updater(facts).is_some();
-        let is_inactive = facts.is_member() && (!facts.is_active() && !is_in_grace || is_unsettled);
+        let is_in_grace = facts.member.has_entered() && facts.member.is_offline();
+        let is_unsettled =
+            facts.member.participant.doubts_order() || left_out_updater(facts).is_some();
+        let is_inactive =
+            facts.member.is_member() && (!facts.member.is_active() && !is_in_grace || is_unsettled);
         self.inactive_since = is_inactive.then(|| self.inactive_since.unwrap_or(now));
         let revoking = facts.roster.is_revoking().then_some(now);
         // Direct reports go only to the writer. So in a large group, another member whose readers wait for the change
         // cannot tell who is late until a poll has proven it, and has moved the reports to the ring.
         let is_visible =
-            |version| !limits.is_large || facts.proven().is_none_or(|it| it >= version);
+            |version| !limits.is_large || facts.member.proven().is_none_or(|it| it >= version);
         let barrier = facts.lease.barrier_waits().filter(|it| is_visible(it.1));
         let waits = [
             self.inactive_since,
@@ -154,7 +156,7 @@ impl Watch {
             barrier.map(|(since, _)| since),
         ];
         match waits.into_iter().flatten().min() {
-            Some(since) if facts.is_member() && facts.members().count() > 1 => {
+            Some(since) if facts.member.is_member() && facts.member.members().count() > 1 => {
                 let first = since + usual;
                 self.first_probe = Some(first).max(calm);
                 let mut next = self.next_probe.unwrap_or(first);
@@ -180,9 +182,10 @@ impl Watch {
     /// Whether the planned probe is due. If it can be left to other members, it is skipped.
     pub(crate) fn wants_probe(&mut self, now: Instant, facts: Facts<'_>) -> bool {
         let is_due = self.next_probe.is_some_and(|at| at <= now);
-        let is_skipped = is_due && facts.limits().is_large && self.is_left_to_others(now, facts);
+        let is_skipped =
+            is_due && facts.member.limits().is_large && self.is_left_to_others(now, facts);
         if is_skipped {
-            self.probed(now, &facts);
+            self.probed(now, facts.member);
         }
         is_due && !is_skipped
     }
@@ -195,7 +198,7 @@ impl Watch {
     /// Whether other members of a large group do this one's probing. Either [`FEW`] of them have begun before it, or it
     /// waits only for members whose leases they have revoked, and will let expire.
     fn is_left_to_others(&self, now: Instant, facts: Facts<'_>) -> bool {
-        let (roster, recent) = (facts.roster, 2 * facts.limits().spacing);
+        let (roster, recent) = (facts.roster, 2 * facts.member.limits().spacing);
         // Members without a lease do not count, since they also probe for their readers.
         let probing = roster.roll.probing(now, recent);
         let have_others_begun = self.last_return.is_none()
@@ -204,7 +207,8 @@ impl Watch {
                 .first_probe
                 .is_some_and(|at| now < at + LARGE_GROUP_WAIT)
             && probing.filter(|it| roster.keeps_up(*it)).count() >= FEW;
-        let is_alive = |by| by != facts.own() && roster.roll.was_heard(now, by, recent + JITTER);
+        let is_alive =
+            |by| by != facts.member.own() && roster.roll.was_heard(now, by, recent + JITTER);
         let is_revoked =
             |member| matches!(roster.lease(member), Some(Lease::Revoked(it)) if is_alive(it.by));
         let awaited = awaited(facts);
@@ -222,7 +226,10 @@ impl Watch {
 
     /// The members that must answer this one's next probe.
     pub(crate) fn called(&self, now: Instant, facts: Facts<'_>) -> Called {
-        match (self.is_calling_roll(facts.roster), facts.limits().is_large) {
+        match (
+            self.is_calling_roll(facts.roster),
+            facts.member.limits().is_large,
+        ) {
             (false, _) => Called::NONE,
             (true, false) => Called::ALL,
             (true, true) => Called::of(self.watched(now, facts).into_keys()),
@@ -234,15 +241,15 @@ impl Watch {
     fn watched(&self, now: Instant, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         let (mut watched, roster) = (awaited(facts), facts.roster);
         if self.is_calling_roll(roster) {
-            let lasts = facts.limits().answer_lasts;
+            let lasts = facts.member.limits().answer_lasts;
             let is_called = |it: &MemberId| {
                 roster.has_said_hello(*it) && !roster.roll.was_heard(now, *it, lasts)
             };
-            for member in facts.members().filter(is_called) {
+            for member in facts.member.members().filter(is_called) {
                 watched.entry(member).or_insert(Due::Answer);
             }
         }
-        watched.remove(&facts.own());
+        watched.remove(&facts.member.own());
         watched
     }
 }
@@ -277,7 +284,7 @@ impl Watch {
         round_trip: Duration,
     ) -> Option<Duration> {
         self.next_probe?;
-        let most = facts.limits().spacing + JITTER * u32::from(round_trip <= SLOW_PROBE);
+        let most = facts.member.limits().spacing + JITTER * u32::from(round_trip <= SLOW_PROBE);
         let last = self.last_return.replace(now);
         let last = last.filter(|at| Some(*at) >= self.congested_until());
         let time = last.map_or(Duration::ZERO, |at| most.min(now - at));
@@ -354,8 +361,8 @@ impl Watch {
             matches!(due, Due::Step(_))
                 && (suspect.answering >= STUCK || suspect.owing >= STUCK_IF_SLOW + hangs)
         };
-        facts.is_member()
-            && (facts.members()).all(|member| facts.roster.expects_synchronization(member))
+        facts.member.is_member()
+            && (facts.member.members()).all(|member| facts.roster.expects_synchronization(member))
             && !self.owing().any(is_stuck)
     }
 
@@ -370,7 +377,7 @@ impl Watch {
             match facts.roster.lease(member) {
                 _ if !knows_leases(facts, member) => {}
                 None if late >= PATIENCE || is_often_late => {
-                    let id = u64::from(facts.own().node) << 32 ^ facts.lease.probes_sent();
+                    let id = u64::from(facts.member.own().node) << 32 ^ facts.lease.probes_sent();
                     group.send_control(Control::Revoke { member, id });
                 }
                 None | Some(Lease::Revoked(_)) => {}
@@ -381,25 +388,25 @@ impl Watch {
         // One at a time, since the majority may need the second one once the first is gone.
         if let Some(&member) = excluded.first() {
             self.is_urgent = excluded.len() > 1;
-            let among = checksum(facts.members());
+            let among = checksum(facts.member.members());
             group.send_control(Control::Exclude { member, among });
         }
         if !given_up.is_empty() {
-            degraded::go_on_without(&given_up, &facts, facts.roster, group);
+            degraded::go_on_without(&given_up, facts.member, facts.roster, group);
         }
     }
 }
 
 /// The members for which this one waits.
 fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
-    let (dfsm, callers, roster) = (&facts.dfsm, facts.callers, facts.roster);
-    let Some(session) = facts.entered() else {
+    let (dfsm, callers, roster) = (&facts.member.dfsm, facts.callers, facts.roster);
+    let Some(session) = facts.member.entered() else {
         let (step, members) = dfsm.awaited();
         let owes_step = |member| (member, Due::Step(step));
         return members.into_iter().map(owes_step).collect();
     };
     let version = callers.first_version().unwrap_or_default();
-    let is_inactive = !facts.is_active() && !facts.is_offline();
+    let is_inactive = !facts.member.is_active() && !facts.member.is_offline();
     let mut due = BTreeMap::new();
     // Readers without a lease wait for the commit of other members' changes.
     let to_show = facts.lease.barrier_waits().map_or(version, |(_, it)| it);
@@ -417,7 +424,7 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         due.extend(storing.map(|(member, owed, mark)| (member, Due::Disk(owed, mark))));
         // Disks that are no slower than this one are not to blame. But with a failed disk, this member has to
         // find out whether another one hangs.
-        if due.contains_key(&facts.own()) && !roster.has_failed_disk(facts.own()) {
+        if due.contains_key(&facts.member.own()) && !roster.has_failed_disk(facts.member.own()) {
             due.clear();
         }
         // A member that still waits for the tree is not to blame either: watch the sender of the updates instead.
@@ -439,35 +446,39 @@ fn awaited(facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
 
 /// Whether a member would give up its lease on request. Its claim shows that too, in case Corosync has dropped its hello.
 fn knows_leases(facts: Facts<'_>, member: MemberId) -> bool {
-    facts.roster.has_said_hello(member) || facts.session().is_some_and(|it| it.confirms(member))
+    facts.roster.has_said_hello(member)
+        || facts.member.session().is_some_and(|it| it.confirms(member))
 }
 
 /// The sender of updates that another member waits for, if it is left out. Only members with the tree can exclude it.
 fn left_out_updater(facts: Facts<'_>) -> Option<MemberId> {
-    if !facts.has_entered() || facts.dfsm.are_all_synced() {
+    if !facts.member.has_entered() || facts.member.dfsm.are_all_synced() {
         return None;
     }
-    let updater = facts.members().find_map(|it| facts.dfsm.updater_of(it));
+    let updater = facts
+        .member
+        .members()
+        .find_map(|it| facts.member.dfsm.updater_of(it));
     updater.filter(|member| facts.roster.is_left_out(*member))
 }
 
 /// Whether a member may be excluded. It would miss changes, so the others must be certain that it has none that
 /// they lack, and must be a majority without it. Otherwise they wait, as the C daemon does.
 fn may_exclude(facts: Facts<'_>, member: MemberId, due: Due) -> bool {
-    let holds_up_synchronization = match facts.mode() {
+    let holds_up_synchronization = match facts.member.mode() {
         Mode::StartSync => true,
         Mode::Synced => due == Due::Step(UPDATE_STEP),
         _ => false,
     };
-    let others = || facts.members().filter(|other| *other != member);
+    let others = || facts.member.members().filter(|other| *other != member);
     let counts = |it: &MemberId| !facts.roster.lacks_past(*it) && !facts.roster.is_leaving(*it);
     holds_up_synchronization
         && facts.roster.has_used_up_its_time(member)
         // A member that has an exclusion in its queue leaves when it resumes, so its answer would never come.
-        && (facts.participant.has_running_tree() || facts.roster.was_excluded(member))
+        && (facts.member.participant.has_running_tree() || facts.roster.was_excluded(member))
         // Otherwise the member may have answered long ago, and this one may have lost the running tree since.
         && facts.lease.has_caught_up()
-        && facts.is_majority(others().filter(counts))
+        && facts.member.is_majority(others().filter(counts))
         // A daemon that has not said hello would ignore the exclusion, and keep waiting.
         && others().all(|other| facts.roster.has_said_hello(other))
 }

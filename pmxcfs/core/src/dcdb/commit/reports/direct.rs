@@ -258,12 +258,12 @@ impl Reports {
 
     /// How the notes about a change that is sent now should travel.
     pub(crate) fn route(&self, now: Instant, facts: Facts<'_>) -> Route {
-        let others = facts.members().count().saturating_sub(1);
+        let others = facts.member.members().count().saturating_sub(1);
         let paths = self.direct.exchange.paths.as_ref();
         // A direct commit needs all members, so a slow one would hold it up. A large group risks that while the member
         // answers pings, because notes in the ring can keep a machine so busy that it never gets its lease back.
         let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
-            && (facts.roster.all_keep_up() || facts.limits().is_large)
+            && (facts.roster.all_keep_up() || facts.member.limits().is_large)
             && self.direct.paused_until.is_none_or(|at| at <= now);
         if is_direct {
             Route::Direct
@@ -283,21 +283,21 @@ impl Reports {
     /// would pile up in its queue meanwhile, and delay that contact for as long as the others keep writing.
     pub(crate) fn awaits_paths(&self, now: Instant, facts: Facts<'_>) -> bool {
         let exchange = &self.direct.exchange;
-        let is_incomplete = |paths: &Paths| !paths.reaches_all(facts.members().count() - 1);
+        let is_incomplete = |paths: &Paths| !paths.reaches_all(facts.member.members().count() - 1);
         let is_expected =
             |member| facts.roster.is_arriving(member) && !exchange.contacts.contains_key(&member);
         let wait_ends = |(first, last): (Instant, Instant)| {
             let usual = last + self.direct_timeout(facts);
-            if !facts.dfsm.are_all_synced() {
+            if !facts.member.dfsm.are_all_synced() {
                 // Updates can take minutes.
                 usual.min(first + LARGE_GROUP_WAIT)
-            } else if facts.members().any(is_expected) {
+            } else if facts.member.members().any(is_expected) {
                 usual.max(last + ARRIVAL)
             } else {
                 usual
             }
         };
-        facts.limits().is_large
+        facts.member.limits().is_large
             && exchange.paths.as_ref().is_some_and(is_incomplete)
             && exchange.nearing.is_some_and(|it| now < wait_ends(it))
     }
@@ -318,7 +318,7 @@ impl Reports {
         self.poll_if_overdue(now, facts, group);
         let (progress, timeout) = (self.progress(facts), self.direct_timeout(facts));
         let exchange = &mut self.direct.exchange;
-        let (Some(session), Some(paths)) = (facts.session(), &mut exchange.paths) else {
+        let (Some(session), Some(paths)) = (facts.member.session(), &mut exchange.paths) else {
             return;
         };
         for (member, version) in session.unaware() {
@@ -366,21 +366,21 @@ impl Reports {
     /// margin.
     fn direct_timeout(&self, facts: Facts<'_>) -> Duration {
         let paths = self.direct.exchange.paths.as_ref();
-        facts.limits().spacing + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
+        facts.member.limits().spacing + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
     }
 
     /// How long the first probe is put off, so that no member is blamed for a lost note. A large group polls before it
     /// blames one, and its probes are far apart.
     pub(crate) fn usual_wait(&self, facts: Facts<'_>) -> Duration {
-        match facts.limits().is_large {
+        match facts.member.limits().is_large {
             true => self.direct_timeout(facts).min(SLOW_PROBE),
             false => self.direct_timeout(facts),
         }
     }
 
     fn announce(&mut self, now: Instant, facts: Facts<'_>, group: &mut GroupMembership) {
-        let session = facts.session();
-        let session = session.filter(|it| it.allows_direct() && facts.has_entered());
+        let session = facts.member.session();
+        let session = session.filter(|it| it.allows_direct() && facts.member.has_entered());
         let (Some(session), Some(own)) = (session.map(|it| it.id), &self.direct.own) else {
             return;
         };
@@ -396,8 +396,8 @@ impl Reports {
         exchange.paths.get_or_insert_with(|| {
             // A large group keeps its paths, or each member would ping all others after each synchronization.
             let mut found = std::mem::take(&mut self.direct.found);
-            found.retain(|_, _| facts.limits().is_large);
-            let mut paths = Paths::new(session, facts.own(), contact.clone(), found);
+            found.retain(|_, _| facts.member.limits().is_large);
+            let mut paths = Paths::new(session, facts.member.own(), contact.clone(), found);
             for (member, contact) in &exchange.contacts {
                 paths.add(now, *member, contact);
             }
@@ -450,7 +450,7 @@ impl Reports {
     fn change_due(&self, facts: Facts<'_>) -> Option<Instant> {
         let late = self.change_late(facts)?;
         Some(match () {
-            () if !facts.limits().is_large => late,
+            () if !facts.member.limits().is_large => late,
             // Only members without a lease are missing, and those have delayed the others once already.
             () if !lacking(facts).any(|it| facts.roster.keeps_up(it)) => {
                 late + ON_PROBATION - self.direct_timeout(facts)
@@ -463,7 +463,8 @@ impl Reports {
     /// If a few members of a large group are late, a datagram may be lost. Repeats the commit, and has them repeat
     /// their reports.
     fn remind(&mut self, now: Instant, facts: Facts<'_>) {
-        let is_due = self.change_late(facts).is_some_and(|at| at <= now) && facts.limits().is_large;
+        let is_due =
+            self.change_late(facts).is_some_and(|at| at <= now) && facts.member.limits().is_large;
         let (timeout, exchange) = (self.direct_timeout(facts), &mut self.direct.exchange);
         if let Some(paths) = &mut exchange.paths
             && is_due
@@ -485,9 +486,13 @@ impl Reports {
         let exchange = &self.direct.exchange;
         let commit = exchange.uncommitted.map(|(since, _)| since);
         let commit = commit.map(|since| {
-            let rank = facts.members().take_while(|it| *it <= facts.own()).count();
+            let rank = facts
+                .member
+                .members()
+                .take_while(|it| *it <= facts.member.own())
+                .count();
             self.overdue_at(since, facts)
-                + LARGE_GROUP_WAIT * u32::from(facts.limits().is_large)
+                + LARGE_GROUP_WAIT * u32::from(facts.member.limits().is_large)
                 + (3 + excess(rank)) * self.direct_timeout(facts)
         });
         let due = self
@@ -500,10 +505,10 @@ impl Reports {
     }
 
     fn poll_if_overdue(&mut self, now: Instant, facts: Facts<'_>, group: &mut GroupMembership) {
-        let Some(session) = facts.entered() else {
+        let Some(session) = facts.member.entered() else {
             return;
         };
-        let (committed, version) = (session.committed(), facts.version());
+        let (committed, version) = (session.committed(), facts.member.version());
         let (proven, wanted) = (session.proven(), session.wanted().min(version));
         let polled = proven.unwrap_or(self.notes.required);
         let (session, exchange) = (session.id, &mut self.direct.exchange);
@@ -531,7 +536,7 @@ impl Reports {
             return;
         };
         // The others wait for at least four spacings, and a poll for a proof comes at once.
-        let limits = facts.limits();
+        let limits = facts.member.limits();
         let shortest_wait = 3 * limits.spacing + LARGE_GROUP_WAIT * u32::from(limits.is_large);
         if now + self.direct_timeout(facts) >= late + shortest_wait
             && let Some(paths) = &mut self.direct.exchange.paths
@@ -580,12 +585,15 @@ impl Reports {
             ));
         }
         let names = |obstacle| {
-            let others = facts.members().filter(|it| *it != facts.own());
+            let others = facts
+                .member
+                .members()
+                .filter(|it| *it != facts.member.own());
             let hit = others.filter(|it| {
                 let is_slow = !facts.roster.keeps_up(*it);
                 paths.obstacle(now, *it) == Some(obstacle) && !is_slow
             });
-            let names: Vec<String> = hit.map(|it| facts.name_of(it.node)).collect();
+            let names: Vec<String> = hit.map(|it| facts.member.name_of(it.node)).collect();
             (!names.is_empty()).then(|| names.join(", "))
         };
         let texts = [

@@ -10,8 +10,6 @@ mod direct;
 mod paths;
 mod ring;
 
-use std::ops::Deref;
-
 pub use self::paths::Datagram;
 use self::{direct::Direct, ring::ProgressSender};
 use super::{
@@ -34,14 +32,6 @@ pub(super) struct Facts<'a> {
     pub(super) view: &'a View,
 }
 
-impl Deref for Facts<'_> {
-    type Target = Member;
-
-    fn deref(&self) -> &Member {
-        self.member
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
     notes: ProgressSender,
@@ -56,29 +46,29 @@ impl Reports {
 
     /// The progress that this member may report in the ring: only proven versions, if the session needs proofs.
     pub(super) fn proven_progress(&self, facts: Facts<'_>) -> Progress {
-        match facts.proven() {
+        match facts.member.proven() {
             Some(_) => self.progress_of(|position| position.proven, facts),
             None => self.progress(facts),
         }
     }
 
     fn progress_of(&self, version: fn(DiskPosition) -> TreeVersion, facts: Facts<'_>) -> Progress {
-        let Some(entry) = facts.phase().entry() else {
+        let Some(entry) = facts.member.phase().entry() else {
             return Progress::default();
         };
-        let is_offline = facts.is_offline();
+        let is_offline = facts.member.is_offline();
         // A minority answers the callers of changes that the last session left uncommitted, so its ledger must be
         // synced first. If a power cut undid that record, those changes would be dropped although the disk has them.
         let is_safe = |active_from| !is_offline || facts.disk.synced().sequence >= active_from;
-        let counts = |position: DiskPosition| match facts.phase().active_from() {
+        let counts = |position: DiskPosition| match facts.member.phase().active_from() {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
                 version(position)
             }
             _ => TreeVersion::ZERO,
         };
-        let shown = facts.view.shown(facts.tree().generation());
+        let shown = facts.view.shown(facts.member.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
-        let is_shown = facts.is_active() || !is_offline;
+        let is_shown = facts.member.is_active() || !is_offline;
         Progress {
             has_promised: facts.disk.synced().sequence >= entry.promise,
             stored: counts(facts.disk.stored()),

@@ -93,7 +93,7 @@ impl Reports {
         facts: Facts<'_>,
         group: &mut GroupMembership,
     ) {
-        let Some(session) = facts.entered() else {
+        let Some(session) = facts.member.entered() else {
             self.notes.deferred = None;
             return;
         };
@@ -104,7 +104,7 @@ impl Reports {
         let notes = &mut self.notes;
         let sent = notes.sent;
         // In a large group, a member sends no note just for a promise or a copy that a majority has reported already.
-        let is_large = facts.limits().is_large;
+        let is_large = facts.member.limits().is_large;
         let is_stored = progress.stored > sent.stored
             && sent.stored < notes.required
             && !(is_large && session.is_stored_by_others(progress.stored));
