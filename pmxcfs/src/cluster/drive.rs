@@ -213,7 +213,7 @@ impl Shared {
 
     fn log(&self, severity: Severity, text: &str) {
         let priority = match severity {
-            Severity::Detail => return tracing::warn!("{text}"),
+            Severity::DaemonLog => return tracing::warn!("{text}"),
             Severity::Notice => {
                 tracing::info!("{text}");
                 5

@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, App, Dfsm, Member, Message, Mode, Opening, Violation, seconds};
+use super::{Action, App, Dfsm, Message, Mode, Opening, Peer, Violation, seconds};
 use crate::wire::{
     MemberId,
     control::Control,
@@ -60,7 +60,7 @@ impl Dfsm {
     /// The step of the synchronization that this process waits for, and the members that have yet to
     /// take it.
     pub(crate) fn awaited(&self) -> (u8, Vec<MemberId>) {
-        let members = |is_due: &dyn Fn(&Member) -> bool| {
+        let members = |is_due: &dyn Fn(&Peer) -> bool| {
             let due = self.members.iter().filter(|member| is_due(member));
             due.map(|member| member.id).collect()
         };
@@ -153,12 +153,12 @@ impl Dfsm {
     }
 
     pub(super) fn state_if_opened(&mut self, app: &mut impl App, now: u64) {
-        let has_opened = |it: &Member| it.claim.is_some() || it.state.is_some();
+        let has_opened = |it: &Peer| it.claim.is_some() || it.state.is_some();
         if !self.owes_state || self.mode != Mode::StartSync || !self.members.iter().all(has_opened)
         {
             return;
         }
-        let opening = |member: &Member| {
+        let opening = |member: &Peer| {
             let claim = member.claim.clone().map(Opening::Claim);
             let opening = claim.or_else(|| member.state.clone().map(Opening::State))?;
             Some((member.id, opening))

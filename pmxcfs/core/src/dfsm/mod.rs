@@ -76,8 +76,9 @@ use crate::{
 /// How many messages may wait during a synchronization.
 pub(crate) const QUEUE_LIMIT: usize = 65_536;
 
+/// A member of the group, this process included, and what it has sent in the current synchronization.
 #[derive(Clone, Debug)]
-struct Member {
+struct Peer {
     id: MemberId,
     synced: bool,
     claim: Option<Bytes>,
@@ -95,7 +96,7 @@ pub struct Dfsm {
     own: MemberId,
     mode: Mode,
     /// Sorted by node, then process.
-    members: Vec<Member>,
+    members: Vec<Peer>,
     is_member: bool,
     /// Whether this process has sent a claim, and not yet its state.
     owes_state: bool,
@@ -257,7 +258,7 @@ impl Dfsm {
         let mut sorted: Vec<MemberId> = members.to_vec();
         sorted.sort_unstable();
         sorted.dedup();
-        let new = |id| Member {
+        let new = |id| Peer {
             id,
             synced: false,
             claim: None,
@@ -467,7 +468,7 @@ impl Dfsm {
     /// Sends this member's state, and evaluates all, as far as the claims and states so far allow.
     fn continue_round(&mut self, app: &mut impl App, now: u64) {
         self.state_if_opened(app, now);
-        let collected = |member: &Member| {
+        let collected = |member: &Peer| {
             let sender = member
                 .twin
                 .map_or(Some(member), |at| self.members.get(at))?;

@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Job, Output, Outputs, Severity, member::Member, sequence::Sequence};
+use super::{Job, Output, Outputs, Severity, member::LocalMember, sequence::Sequence};
 use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::ledger::Ledger, session::Session},
     memdb::Tree,
@@ -128,7 +128,7 @@ impl Disk {
     }
 
     /// Whether a power cut could undo the record that this offline session has shown its changes.
-    pub(super) fn may_drop_record(&self, member: &Member) -> bool {
+    pub(super) fn may_drop_record(&self, member: &LocalMember) -> bool {
         member.is_offline() && self.awaits_sync()
     }
 
@@ -333,7 +333,7 @@ impl Disk {
                 let text = "the disk of this node is slow or hangs; it follows the cluster in memory meanwhile";
                 out.log(Severity::Warning, text);
             }
-            (true, false) => out.log(Severity::Detail, "the disk of this node has caught up"),
+            (true, false) => out.log(Severity::DaemonLog, "the disk of this node has caught up"),
             _ => {}
         }
         match (self.trouble.is_some(), self.is_late_by(now, DEAD_DISK)) {
@@ -360,7 +360,7 @@ impl Disk {
 
     /// Whether to postpone the next job: it would store only unproven changes, and a second job would be needed when
     /// their proof arrives.
-    fn awaits_proof(&self, member: &Member, demand: Demand) -> bool {
+    fn awaits_proof(&self, member: &LocalMember, demand: Demand) -> bool {
         let active_from = member.phase().active_from();
         let has_other_work = active_from.is_none_or(|sequence| self.stored.sequence < sequence)
             || !self.edits.is_empty()
@@ -374,7 +374,7 @@ impl Disk {
     pub(super) fn store(
         &mut self,
         now: Instant,
-        member: &Member,
+        member: &LocalMember,
         demand: Demand,
         out: &mut Outputs,
     ) {

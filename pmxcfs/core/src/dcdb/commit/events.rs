@@ -140,7 +140,7 @@ impl Committer {
                 // The participant reports results, with the version that must be confirmed.
                 Action::Answer { .. } => {}
                 Action::Leave { reason } => leave = Some(reason),
-                Action::Log(text) => self.out.log(Severity::Detail, text),
+                Action::Log(text) => self.out.log(Severity::DaemonLog, text),
             }
         }
         if let Some(reason) = leave {
@@ -253,7 +253,7 @@ impl Committer {
 
     pub(super) fn leave(&mut self, now: Now, reason: &str) {
         let text = format!("leaving the configuration group: {reason}");
-        self.out.log(Severity::Detail, text);
+        self.out.log(Severity::DaemonLog, text);
         let has_timed_out = self.member.dfsm.has_timed_out();
         let (last, pause) = self.group.farewell(has_timed_out);
         self.out.push(Output::Leave(last));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     callers::{Proposal, Who},
-    member::Member,
+    member::LocalMember,
 };
 use crate::{cluster_id::ClusterId, wire::note::Mark};
 
@@ -27,7 +27,7 @@ impl IdWriter {
     }
 
     /// The change that is due, if any. This node must be writable, and no merge may be about to bring an ID.
-    pub(super) fn next_change(&mut self, now: Instant, own: &Member) -> Option<Proposal> {
+    pub(super) fn next_change(&mut self, now: Instant, own: &LocalMember) -> Option<Proposal> {
         let tree = own.tree();
         if let Some(id) = ClusterId::of(tree) {
             *self = Self::new(id);
@@ -47,7 +47,7 @@ impl IdWriter {
 
 /// Whether this member is the one that makes the ID. Nodes count, not votes: any two majorities of the nodes have one in
 /// common, so the second one learns the ID of the first.
-fn is_chosen(own: &Member) -> bool {
+fn is_chosen(own: &LocalMember) -> bool {
     let configured = &own.nodes.nodes;
     let ring = &own.quorum.ring;
     let present = configured.iter().filter(|node| ring.contains(&node.id));

@@ -103,7 +103,7 @@ impl Committer {
                 .fail_after(tree.version(), &error.clone().into(), &mut self.out);
             self.member.participant.roll_back(tree, now.steady);
             let text = format!("the database could not be written: {error}");
-            self.out.log(Severity::Detail, text);
+            self.out.log(Severity::DaemonLog, text);
             if !self.disk.has_failed() {
                 return;
             }
@@ -283,7 +283,7 @@ impl Committer {
             let is_needed = !self.member.is_majority(others);
             if is_needed && self.liveness.lease.is_held() {
                 self.liveness.roster.owe_hello();
-                self.liveness.watch.hurry();
+                self.liveness.detector.hurry();
             } else {
                 self.liveness.roster.take_hello();
                 self.say_hello(now);
@@ -379,7 +379,7 @@ impl Committer {
                 "a long message of {} is incomplete",
                 self.member.name_of(from.node)
             );
-            self.out.log(Severity::Detail, text);
+            self.out.log(Severity::DaemonLog, text);
         }
         message
     }

@@ -69,9 +69,9 @@ pub struct QuorumState {
 /// Where a message is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// A warning in the log of the daemon.
-    Detail,
-    /// A remark there, and in the cluster log.
+    /// A warning in the daemon's log only.
+    DaemonLog,
+    /// A notice there, and in the cluster log.
     Notice,
     /// A warning in both.
     Warning,
@@ -129,7 +129,14 @@ impl Outputs {
 
     /// Logs a decision on every member. Only the one that has made it (`is_own`) writes it to the cluster log.
     pub(super) fn log_once(&mut self, severity: Severity, is_own: bool, text: impl Into<String>) {
-        self.log(if is_own { severity } else { Severity::Detail }, text);
+        self.log(
+            if is_own {
+                severity
+            } else {
+                Severity::DaemonLog
+            },
+            text,
+        );
     }
 }
 

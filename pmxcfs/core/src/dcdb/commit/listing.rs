@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::{Outputs, Severity, member::Member};
+use super::{Outputs, Severity, member::LocalMember};
 use crate::{
     confwatch::listed_nodes,
     dcdb::ProposeError,
@@ -24,7 +24,7 @@ struct Verdict {
 
 impl Verdict {
     /// Without a readable list, the verdict stays: editors move the file away before they write.
-    fn update(&mut self, tree: &Tree, member: &Member) {
+    fn update(&mut self, tree: &Tree, member: &LocalMember) {
         let own = member.own().node;
         // The ID is unknown until Corosync has answered.
         let Some(file) = tree.find(CONF.as_bytes()).filter(|_| own != 0) else {
@@ -53,13 +53,16 @@ pub(super) struct Listing {
 
 impl Listing {
     /// `committed`: the tree that readers get.
-    pub(super) fn update(&mut self, committed: &Tree, member: &Member, out: &mut Outputs) {
+    pub(super) fn update(&mut self, committed: &Tree, member: &LocalMember, out: &mut Outputs) {
         let was_listed = self.is_listed();
         self.committed.update(committed, member);
         self.working.update(member.tree(), member);
         match self.check() {
             Err(why) if was_listed => {
-                out.log(Severity::Detail, format!("this node is read-only: {why}"));
+                out.log(
+                    Severity::DaemonLog,
+                    format!("this node is read-only: {why}"),
+                );
             }
             Ok(()) if !was_listed => {
                 out.log(Severity::Notice, "corosync.conf lists this node again");

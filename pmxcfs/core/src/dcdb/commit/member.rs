@@ -63,8 +63,9 @@ impl Phase {
     }
 }
 
+/// This process as a member of the configuration group.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub(crate) struct LocalMember {
     pub(super) dfsm: Dfsm,
     pub(super) participant: Participant,
     /// Changed only by the transitions below.
@@ -78,7 +79,7 @@ pub(crate) struct Member {
     has_resynced: bool,
 }
 
-impl Member {
+impl LocalMember {
     pub(super) fn new(name: &str, participant: Participant) -> Self {
         Self {
             dfsm: Dfsm::new(Participant::PROTOCOL, participant.own()),
@@ -280,7 +281,7 @@ impl Member {
 }
 
 /// The transitions of the [`Phase`].
-impl Member {
+impl LocalMember {
     /// This member has the tree of a new session. It does not count there until it is [activated](Self::activate).
     pub(super) fn enter_session(&mut self, entry: Entry, grace_ends: Instant) {
         self.phase = Phase::Entering { entry, grace_ends };

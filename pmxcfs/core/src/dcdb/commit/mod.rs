@@ -27,7 +27,7 @@
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
-/// The facts for [`liveness::Watch`]. Unlike a method, a macro borrows only these fields.
+/// The facts for [`liveness::FailureDetector`]. Unlike a method, a macro borrows only these fields.
 macro_rules! facts {
     ($committer:ident) => {
         facts!($committer.liveness, &$committer.member, &$committer.callers)
@@ -50,7 +50,7 @@ macro_rules! report_facts {
             member: &$committer.member,
             callers: &$committer.callers,
             roster: &$committer.liveness.roster,
-            watch: &$committer.liveness.watch,
+            detector: &$committer.liveness.detector,
             disk: &$committer.disk,
             view: &$committer.view,
         }
@@ -97,7 +97,7 @@ use self::{
     interface::{Mcast, Outputs},
     listing::Listing,
     liveness::Liveness,
-    member::Member,
+    member::LocalMember,
     merging::Merging,
     pieces::Pieces,
     pulse::Pulse,
@@ -139,7 +139,7 @@ use crate::{
 /// The commit rules of one node.
 #[derive(Clone, Debug)]
 pub struct Committer {
-    pub(crate) member: Member,
+    pub(crate) member: LocalMember,
     group: GroupMembership,
     callers: Callers,
     disk: Disk,
@@ -180,7 +180,7 @@ impl Committer {
         let replica = Replica::new(tree.clone(), now.steady);
         let participant = Participant::new(replica, standing, queue, seed);
         let mut committer = Self {
-            member: Member::new(node_name, participant),
+            member: LocalMember::new(node_name, participant),
             group: GroupMembership::new(now.at),
             callers: Callers::default(),
             disk: Disk::new(stored),
@@ -293,7 +293,7 @@ impl Committer {
         let timers = [
             self.group.join_at(),
             self.member.phase().grace_ends(),
-            self.liveness.watch.next_probe(),
+            self.liveness.detector.next_probe(),
             self.liveness.lease.deadline(now.at),
             self.reports.direct_deadline(now.at, report_facts!(self)),
         ];
@@ -470,7 +470,7 @@ impl Committer {
     /// The nodes whose daemons are silent, and for which all changes wait.
     #[must_use]
     pub fn awaited_nodes(&self) -> Vec<u32> {
-        self.liveness.watch.awaited_nodes().collect()
+        self.liveness.detector.awaited_nodes().collect()
     }
 
     /// How often this process has waited in vain for the direct notes about a change.

@@ -9,7 +9,7 @@ use super::{
     callers::{ChangeFacts, Sending, SyncFacts},
     group::Failure,
     liveness::Roster,
-    member::{Entry, Member, Phase},
+    member::{Entry, LocalMember, Phase},
     merging::{self, Parts},
     pulse::Beat,
     readiness::{MergeFacts, ReadyFacts},
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Whether a long message is sent in pieces.
-fn may_split(own: &Member, roster: &Roster) -> bool {
+fn may_split(own: &LocalMember, roster: &Roster) -> bool {
     let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
     own.session().is_some_and(has_peers) && roster.have_all_said_hello_since_joining(own)
 }
@@ -50,7 +50,7 @@ impl Committer {
         self.activate(now);
         self.settle(now);
         self.merge(now);
-        self.liveness.watch.note_answers(now.at, facts!(self));
+        self.liveness.detector.note_answers(now.at, facts!(self));
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
         self.watch_members(now, beat);
@@ -79,7 +79,7 @@ impl Committer {
             // The callers' changes may be in that backlog too, so restart their timeout.
             self.callers.moved(now.at);
         }
-        if was_paused || self.liveness.watch.is_merely_slow(facts!(self)) {
+        if was_paused || self.liveness.detector.is_merely_slow(facts!(self)) {
             self.member.dfsm.wait_longer(now.steady);
         }
         self.drive(now, |dfsm, app| dfsm.handle_tick(app, now.steady));
@@ -465,7 +465,9 @@ impl Committer {
         let stall = &mut self.liveness.stall;
         stall.update(now.at, &self.member, &self.callers, &self.view);
         let usual_wait = self.reports.usual_wait(report_facts!(self));
-        self.liveness.watch.plan(now.at, facts!(self), usual_wait);
+        self.liveness
+            .detector
+            .plan(now.at, facts!(self), usual_wait);
         self.liveness.lease.pass_barriers(shown);
         if self.group.is_joined() && !self.group.has_unsent() {
             let (roster, failed_disk) = (&self.liveness.roster, &mut self.liveness.failed_disk);
@@ -582,7 +584,7 @@ impl Committer {
 
     fn send_failed(&mut self, now: Now, Failure { error, or_leave }: &Failure) {
         let text = format!("a message to the configuration group could not be sent: {error}");
-        self.out.log(Severity::Detail, text);
+        self.out.log(Severity::DaemonLog, text);
         if *or_leave {
             self.drive(now, |dfsm, _| dfsm.handle_send_failure(&error.to_string()));
         }

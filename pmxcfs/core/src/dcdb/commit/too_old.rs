@@ -23,7 +23,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Outputs, Severity, group::GroupMembership, liveness::checksum, member::Member,
+    Outputs, Severity, group::GroupMembership, liveness::checksum, member::LocalMember,
     readiness::Refusal,
 };
 use crate::{
@@ -49,17 +49,17 @@ impl TooOldNodes {
     }
 
     /// Forgets the nodes of the present members, whose daemons may have been upgraded.
-    pub(super) fn forget_members(&mut self, own: &Member) {
+    pub(super) fn forget_members(&mut self, own: &LocalMember) {
         self.0
             .retain(|node| own.members().all(|member| member.node != *node));
     }
 
-    pub(super) fn names(&self, own: &Member) -> Vec<String> {
+    pub(super) fn names(&self, own: &LocalMember) -> Vec<String> {
         self.0.iter().map(|node| own.name_of(*node)).collect()
     }
 
     /// Whether it is this member that has to leave. `is_old_writable`: whether one of the old members is writable.
-    fn must_give_way(&self, own: &Member, is_old_writable: bool) -> bool {
+    fn must_give_way(&self, own: &LocalMember, is_old_writable: bool) -> bool {
         let votes = own.participant.votes();
         let others = votes.0.keys().filter(|node| !self.0.contains(node));
         if votes.is_majority(others.copied()) {
@@ -72,7 +72,7 @@ impl TooOldNodes {
     /// Decides who leaves, now that this member has met the `old` ones. If they must, this asks them to.
     pub(super) fn meet(
         &mut self,
-        own: &Member,
+        own: &LocalMember,
         old: &TooOld,
         group: &mut GroupMembership,
         out: &mut Outputs,

@@ -25,7 +25,7 @@
 //! - a member becomes up to date only when no record on another member's disk leaves it out. Otherwise it could continue
 //!   alone, and that member could begin afterwards.
 
-use super::{Outputs, QuorumState, Severity, disk::Disk, member::Member, sequence::Sequence};
+use super::{Outputs, QuorumState, Severity, disk::Disk, member::LocalMember, sequence::Sequence};
 use crate::{
     dcdb::{
         lineage::{
@@ -87,7 +87,7 @@ impl UpToDate {
     }
 
     /// What this member's next claim says, except for its record.
-    pub(super) fn knowledge(&self, own: &Member, disk: &Disk) -> Knowledge {
+    pub(super) fn knowledge(&self, own: &LocalMember, disk: &Disk) -> Knowledge {
         let recorded = own.standing().record().and_then(|it| it.tally);
         Knowledge {
             is_up_to_date: self.is_up_to_date,
@@ -105,7 +105,7 @@ impl UpToDate {
         }
     }
 
-    pub(super) fn handle_quorum(&mut self, quorum: QuorumState, own: &Member) {
+    pub(super) fn handle_quorum(&mut self, quorum: QuorumState, own: &LocalMember) {
         if !quorum.is_quorate {
             self.handle_break(own);
         }
@@ -117,7 +117,7 @@ impl UpToDate {
     }
 
     /// Another partition may have had quorum.
-    pub(super) fn handle_break(&mut self, own: &Member) {
+    pub(super) fn handle_break(&mut self, own: &LocalMember) {
         self.evidence.handle_break();
         (self.is_up_to_date, self.tally) = (false, None);
         (self.lost_after, self.is_settled) = (Some(own.participant.nonce()), false);
@@ -131,7 +131,7 @@ impl UpToDate {
         (self.tally, self.is_settled) = (Some(tally), false);
     }
 
-    pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &Member) {
+    pub(super) fn handle_election(&mut self, mut evidence: Evidence, own: &LocalMember) {
         // The claims say nothing about a loss of quorum that has followed them.
         if self.lost_after == Some(own.participant.nonce()) {
             evidence.handle_break();
@@ -148,7 +148,7 @@ impl UpToDate {
 
     /// An administrator lets the members continue without the changes that they may have missed. Returns whether they were
     /// waiting.
-    pub(super) fn stop_waiting(&mut self, own: &Member, out: &mut Outputs) -> bool {
+    pub(super) fn stop_waiting(&mut self, own: &LocalMember, out: &mut Outputs) -> bool {
         if !self.is_waiting || !own.has_entered() {
             return false;
         }
@@ -161,7 +161,12 @@ impl UpToDate {
 
     /// Begins or ends the wait. It begins only once the other daemons have had time to arrive (`is_grace_over`), and callers
     /// wait meanwhile.
-    pub(super) fn update_wait(&mut self, own: &Member, is_grace_over: bool, out: &mut Outputs) {
+    pub(super) fn update_wait(
+        &mut self,
+        own: &LocalMember,
+        is_grace_over: bool,
+        out: &mut Outputs,
+    ) {
         let session = own.entered().filter(|_| self.reported.is_quorate);
         self.missing = session.map_or(Vec::new(), |it| self.missing_copies(own, it));
         let was_waiting = self.is_waiting;
@@ -172,7 +177,7 @@ impl UpToDate {
     }
 
     /// The change that makes the record name the members of this session, if they may continue and one is needed.
-    pub(super) fn update_record(&mut self, own: &Member) -> Option<RecordChange> {
+    pub(super) fn update_record(&mut self, own: &LocalMember) -> Option<RecordChange> {
         let session = own.entered().filter(|_| self.missing.is_empty())?;
         let is_minority = session.kind == Kind::Minority;
         if is_minority && !self.reported.is_quorate {
@@ -219,7 +224,7 @@ impl UpToDate {
     }
 
     /// Marks this member as up to date once it could continue without the others.
-    pub(super) fn note_progress(&mut self, own: &Member) {
+    pub(super) fn note_progress(&mut self, own: &LocalMember) {
         let may_continue = own.quorum.is_quorate && self.missing.is_empty();
         let Some(session) = own.entered().filter(|_| may_continue) else {
             return;
@@ -241,7 +246,7 @@ impl UpToDate {
     }
 
     /// The absent copies, unless the members may go on without them.
-    fn missing_copies(&self, own: &Member, session: &Session) -> Vec<u32> {
+    fn missing_copies(&self, own: &LocalMember, session: &Session) -> Vec<u32> {
         let evidence = &self.evidence;
         if session.kind != Kind::Minority
             || evidence.is_continued
@@ -266,7 +271,7 @@ impl UpToDate {
     }
 
     /// Why this node is read-only and what to do, if it waits.
-    pub(super) fn explain(&self, own: &Member) -> Option<String> {
+    pub(super) fn explain(&self, own: &LocalMember) -> Option<String> {
         let nodes = Some(self.awaited()).filter(|it| !it.is_empty())?;
         let names = Vec::from_iter(nodes.iter().map(|node| own.name_of(*node))).join(", ");
         let ring = self.reported.ring.iter().copied();
@@ -287,7 +292,7 @@ impl UpToDate {
 
 /// The majority that a record of this session names. A minority's is the last one whose term is known to be established:
 /// another majority may take the number of one that was only promised.
-fn last_majority(own: &Member, session: &Session) -> Option<Majority> {
+fn last_majority(own: &LocalMember, session: &Session) -> Option<Majority> {
     let lineage = own.standing().lineage();
     let term = match session.kind {
         Kind::Majority(term) | Kind::Degraded(term) => Some(term),

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{
-    Output, Outputs, Publication, Ticket, disk::Disk, member::Member, merging::Merging,
+    Output, Outputs, Publication, Ticket, disk::Disk, member::LocalMember, merging::Merging,
     unconfirmed::place,
 };
 use crate::{
@@ -176,7 +176,7 @@ impl View {
     }
 
     /// A message has led to this version. Its sender may answer the caller without this member.
-    pub(super) fn delivered(&mut self, member: &Member, from: MemberId, version: TreeVersion) {
+    pub(super) fn delivered(&mut self, member: &LocalMember, from: MemberId, version: TreeVersion) {
         // A legacy member does not wait for a commit, so its change is shown at once.
         if member
             .session()
@@ -189,21 +189,21 @@ impl View {
 
     /// The member `by` has degraded the session. The new one also answers the callers of the changes that the last one has
     /// left uncommitted.
-    pub(super) fn degraded(&mut self, member: &Member, by: MemberId) {
+    pub(super) fn degraded(&mut self, member: &LocalMember, by: MemberId) {
         self.may_be_answered(member, by, member.version());
     }
 
     /// In an offline session, the member `by` may answer the changes up to this version without this one. If this daemon
     /// finds them in its queue after a pause, it must not keep them from its readers while the next synchronization waits
     /// for a third daemon.
-    fn may_be_answered(&mut self, member: &Member, by: MemberId, version: TreeVersion) {
+    fn may_be_answered(&mut self, member: &LocalMember, by: MemberId, version: TreeVersion) {
         if by != member.own() && member.is_offline() {
             self.answered_until = version;
         }
     }
 
     /// See [`super::Committer::conf_at_start`].
-    pub(super) fn conf_at_start(&mut self, member: &Member, has_own: bool) -> Option<Bytes> {
+    pub(super) fn conf_at_start(&mut self, member: &LocalMember, has_own: bool) -> Option<Bytes> {
         let conf = member.tree().find(CONF.as_bytes())?;
         self.is_conf_withheld = has_own && conf.changed() > member.known_committed();
         let is_due = !self.is_conf_withheld && !member.merge_queue().has_conf();
@@ -218,7 +218,7 @@ impl View {
     /// Publishes the states of the working tree that are committed.
     pub(super) fn publish(
         &mut self,
-        member: &Member,
+        member: &LocalMember,
         merging: &Merging,
         disk: &Disk,
         out: &mut Outputs,
@@ -273,7 +273,7 @@ impl View {
     }
 
     /// Gives the host its `corosync.conf` once nothing can undo or replace that.
-    pub(super) fn release_conf(&mut self, member: &Member, disk: &Disk, out: &mut Outputs) {
+    pub(super) fn release_conf(&mut self, member: &LocalMember, disk: &Disk, out: &mut Outputs) {
         if self.is_conf_withheld
             && let Some(conf) = member.tree().find(CONF.as_bytes())
             && conf.changed() <= member.known_committed()

@@ -20,7 +20,7 @@ pub(super) use self::{
     answers::{ChangeFacts, SyncFacts},
     sending::Sending,
 };
-use super::{Output, Outputs, Severity, Ticket, member::Member};
+use super::{Output, Outputs, Severity, Ticket, member::LocalMember};
 use crate::{
     dcdb::{
         ProposeError, SyncSchedule,
@@ -397,7 +397,7 @@ impl Callers {
     pub(super) fn delivered(
         &mut self,
         now: Instant,
-        member: &Member,
+        member: &LocalMember,
         event: &Delivered,
         out: &mut Outputs,
     ) {
@@ -409,7 +409,7 @@ impl Callers {
         if lost > 0 && member.dfsm.is_in_order(count) {
             let text =
                 format!("corosync was overloaded and dropped {lost} messages; retransmitting them");
-            out.log(Severity::Detail, text);
+            out.log(Severity::DaemonLog, text);
             self.send_again(count);
         }
         let Some((proposal, _)) = self.sent.remove(&count) else {

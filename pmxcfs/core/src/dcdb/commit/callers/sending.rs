@@ -116,7 +116,7 @@ impl Sending<'_> {
                 }
                 Err(error) => {
                     self.out.log(
-                        Severity::Detail,
+                        Severity::DaemonLog,
                         format!("a change could not be sent: {error}"),
                     );
                     self.callers

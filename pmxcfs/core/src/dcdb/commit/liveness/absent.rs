@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use crate::{dcdb::commit::member::Member, timing::AWAY};
+use crate::{dcdb::commit::member::LocalMember, timing::AWAY};
 
 /// By node, until when its daemon is expected.
 #[derive(Clone, Debug, Default)]
@@ -29,17 +29,17 @@ impl Absent {
     }
 
     /// This node is writable in its session, so it has the changes of all members that have returned.
-    pub(crate) fn forget_returned(&mut self, own: &Member) {
+    pub(crate) fn forget_returned(&mut self, own: &LocalMember) {
         self.0.retain(|node, _| is_away(own, *node));
     }
 
     /// Whether a daemon is expected back that may have changes which the members lack.
-    pub(crate) fn expects_any(&self, now: Instant, own: &Member) -> bool {
+    pub(crate) fn expects_any(&self, now: Instant, own: &LocalMember) -> bool {
         let mut absent = self.0.iter();
         absent.any(|(node, until)| now < *until && is_away(own, *node))
     }
 }
 
-fn is_away(own: &Member, node: u32) -> bool {
+fn is_away(own: &LocalMember, node: u32) -> bool {
     own.members().all(|member| member.node != node)
 }

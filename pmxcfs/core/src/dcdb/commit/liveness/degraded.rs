@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use super::Roster;
 use crate::{
-    dcdb::commit::{backoff::Backoff, group::GroupMembership, member::Member},
+    dcdb::commit::{backoff::Backoff, group::GroupMembership, member::LocalMember},
     numbers::TreeVersion,
     timing::DEGRADED_FOR,
     wire::{MemberId, note::Note},
@@ -62,7 +62,7 @@ impl Degraded {
     pub(super) fn restore_if_due(
         &mut self,
         now: Instant,
-        own: &Member,
+        own: &LocalMember,
         roster: &Roster,
         group: &mut GroupMembership,
     ) {
@@ -88,7 +88,7 @@ impl Degraded {
 /// which they build.
 pub(super) fn go_on_without(
     given_up: &[MemberId],
-    own: &Member,
+    own: &LocalMember,
     roster: &Roster,
     group: &mut GroupMembership,
 ) {

@@ -19,7 +19,7 @@
 use std::time::Instant;
 
 use super::Roster;
-use crate::{dcdb::commit::member::Member, timing::REPEAT};
+use crate::{dcdb::commit::member::LocalMember, timing::REPEAT};
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb::commit) struct FailedDisk {
@@ -35,7 +35,7 @@ impl FailedDisk {
     pub(crate) fn take_report(
         &mut self,
         now: Instant,
-        own: &Member,
+        own: &LocalMember,
         roster: &Roster,
         has_failed: bool,
     ) -> bool {
@@ -52,7 +52,13 @@ impl FailedDisk {
     /// Notes whether this member has to stay: while another one hangs, and then until the session is restored, if
     /// enough disks work for that. If it left a degraded session, its last changes would be unproven, and it would
     /// list them as conflicts.
-    pub(crate) fn update(&mut self, now: Instant, own: &Member, roster: &Roster, has_failed: bool) {
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        own: &LocalMember,
+        roster: &Roster,
+        has_failed: bool,
+    ) {
         let with_disks = own.members().filter(|it| !roster.has_failed_disk(*it));
         self.stays = has_failed
             && (roster.roll.would_block_others(own) && roster.allows_fewer_copies(own)

@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::{
-    dcdb::commit::{Outputs, Severity, backoff::Backoff, member::Member},
+    dcdb::commit::{Outputs, Severity, backoff::Backoff, member::LocalMember},
     numbers::TreeVersion,
     timing::{CACHES_EMPTY, PROBATION, PULSE, REPEAT},
     wire::control::{Control, LeaseState},
@@ -217,7 +217,7 @@ impl OwnLease {
     }
 
     /// Another member has called the roll. If this one has only just sent a probe, that is its answer.
-    pub(crate) fn answer_roll_call(&mut self, now: Instant, own: &Member) {
+    pub(crate) fn answer_roll_call(&mut self, now: Instant, own: &LocalMember) {
         let recent = own.limits().spacing / 2;
         self.owes_answer |= self.sent_at.is_none_or(|at| now >= at + recent);
     }
@@ -227,8 +227,8 @@ impl OwnLease {
     pub(crate) fn probe(
         &mut self,
         now: Instant,
-        own: &Member,
-        is_watch_due: bool,
+        own: &LocalMember,
+        is_detector_due: bool,
         is_merging: bool,
     ) -> Option<(u64, bool)> {
         if self.returned < self.sent && self.sent_at.is_some_and(|at| now < at + REPEAT) {
@@ -239,7 +239,7 @@ impl OwnLease {
         let resumes = is_member && !self.is_held && is_served && !is_merging;
         let covered = self.returns.back().map_or(self.passed, |last| last.count);
         let is_barrier_due = is_member && covered < self.wanted;
-        (resumes || is_watch_due || self.owes_answer || is_barrier_due).then(|| {
+        (resumes || is_detector_due || self.owes_answer || is_barrier_due).then(|| {
             self.sent += 1;
             (self.sent_at, self.owes_answer) = (Some(now), false);
             self.resuming = resumes.then_some(self.sent);
@@ -251,7 +251,7 @@ impl OwnLease {
     pub(crate) fn handle_return(
         &mut self,
         now: Instant,
-        own: &Member,
+        own: &LocalMember,
         count: u64,
         resumes: bool,
         out: &mut Outputs,

@@ -6,8 +6,8 @@
 //! |---|---|
 //! | `roster` | which members take part, what is known of each, and for which of them callers wait |
 //! | `roll` | for the roster, who has answered the roll calls |
-//! | `watch` | for how long each member has held this one up |
-//! | `congestion` | for the watch, whether most members are late, so that none is to blame |
+//! | `detector` | the failure detector: for how long each member has delayed this one |
+//! | `congestion` | for the detector, whether most members are late, so that none is to blame |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `probes` | nothing: it builds this member's probes, and passes the notes about leases to the other parts |
 //! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
@@ -18,13 +18,13 @@
 mod absent;
 mod congestion;
 mod degraded;
+mod detector;
 mod failed_disk;
 mod lease;
 mod probes;
 mod roll;
 mod roster;
 mod stall;
-mod watch;
 
 use std::time::Instant;
 
@@ -33,16 +33,16 @@ use self::{
     absent::Absent, degraded::Degraded, failed_disk::FailedDisk, lease::OwnLease, stall::Stall,
 };
 pub(super) use self::{
+    detector::FailureDetector,
     roster::{Roster, checksum},
-    watch::Watch,
 };
-use super::{callers::Callers, group::GroupMembership, member::Member};
+use super::{callers::Callers, group::GroupMembership, member::LocalMember};
 use crate::{dfsm::Mode, wire::MemberId};
 
-/// A read-only view of the rest of the member, on which [`Watch`] bases its decisions.
+/// A read-only view of the rest of the member, on which [`FailureDetector`] bases its decisions.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
-    pub(super) member: &'a Member,
+    pub(super) member: &'a LocalMember,
     pub(super) callers: &'a Callers,
     pub(super) roster: &'a Roster,
     pub(super) lease: &'a OwnLease,
@@ -52,7 +52,7 @@ pub(super) struct Facts<'a> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Liveness {
     pub(super) roster: Roster,
-    pub(super) watch: Watch,
+    pub(super) detector: FailureDetector,
     pub(super) lease: OwnLease,
     pub(super) degraded: Degraded,
     pub(super) failed_disk: FailedDisk,
@@ -64,12 +64,12 @@ impl Liveness {
     /// A message of so many bytes has arrived.
     pub(super) fn heard(&mut self, now: Instant, from: MemberId, len: usize) {
         self.roster.heard(now, from);
-        self.watch.heard(from, len);
+        self.detector.heard(from, len);
     }
 
     /// The first `len` bytes of a long message have arrived.
     pub(super) fn handle_unfinished(&mut self, now: Instant, from: MemberId, len: usize) {
-        if let Some(added) = self.watch.note_unfinished(from, len) {
+        if let Some(added) = self.detector.note_unfinished(from, len) {
             self.heard(now, from, added);
         }
     }
@@ -77,7 +77,7 @@ impl Liveness {
     /// The messaging daemon lists other members.
     pub(super) fn handle_membership(&mut self, members: &[MemberId], joined: &[MemberId]) {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
-        self.watch.retain(stays);
+        self.detector.retain(stays);
         self.roster.retain(stays);
         self.roster.set_listed(members, joined);
     }
@@ -93,7 +93,7 @@ impl Liveness {
     }
 
     /// To be called once a second.
-    pub(super) fn tick(&mut self, now: Instant, own: &Member, group: &mut GroupMembership) {
+    pub(super) fn tick(&mut self, now: Instant, own: &LocalMember, group: &mut GroupMembership) {
         if own.has_fewer_copies() {
             // Callers have waited for the silent daemon already. If it dies now, they must not wait again.
             self.stall.exhaust(now);
@@ -111,12 +111,15 @@ impl Liveness {
     /// The nodes that do not keep up.
     pub(super) fn slow_nodes(&self, own: u32) -> impl Iterator<Item = u32> {
         let own = self.lease.is_on_probation().then_some(own);
-        let others = self.roster.slow_nodes().chain(self.watch.overdue_nodes());
+        let others = self
+            .roster
+            .slow_nodes()
+            .chain(self.detector.overdue_nodes());
         own.into_iter().chain(others)
     }
 
     /// Checks the invariants.
-    pub(super) fn validate(&self, own: &Member) -> Result<(), &'static str> {
+    pub(super) fn validate(&self, own: &LocalMember) -> Result<(), &'static str> {
         ensure!(
             !own.has_fewer_copies() || own.dfsm.are_all_synced() || own.mode() != Mode::Synced,
             "all members of a session with fewer copies have its tree, or find it in their queue"

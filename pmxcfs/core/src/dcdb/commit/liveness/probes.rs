@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Liveness;
 use crate::{
-    dcdb::commit::{Outputs, callers::Callers, group::GroupMembership, member::Member},
+    dcdb::commit::{Outputs, callers::Callers, group::GroupMembership, member::LocalMember},
     wire::{MemberId, control::Control},
 };
 
@@ -15,14 +15,14 @@ impl Liveness {
     pub(crate) fn next_probe(
         &mut self,
         now: Instant,
-        own: &Member,
+        own: &LocalMember,
         callers: &Callers,
         is_merging: bool,
     ) -> Option<Control> {
-        let is_watch_due = self.watch.wants_probe(now, facts!(self, own, callers));
-        let (count, resumes) = self.lease.probe(now, own, is_watch_due, is_merging)?;
-        let called = self.watch.called(now, facts!(self, own, callers));
-        self.watch.probed(now, own);
+        let is_detector_due = self.detector.wants_probe(now, facts!(self, own, callers));
+        let (count, resumes) = self.lease.probe(now, own, is_detector_due, is_merging)?;
+        let called = self.detector.called(now, facts!(self, own, callers));
+        self.detector.probed(now, own);
         Some(Control::Probe {
             count,
             resumes,
@@ -35,7 +35,7 @@ impl Liveness {
         &mut self,
         now: Instant,
         (from, control): (MemberId, Control),
-        own: &Member,
+        own: &LocalMember,
         callers: &Callers,
         group: &mut GroupMembership,
         out: &mut Outputs,
@@ -61,18 +61,18 @@ impl Liveness {
         &mut self,
         now: Instant,
         round_trip: Duration,
-        own: &Member,
+        own: &LocalMember,
         callers: &Callers,
         group: &mut GroupMembership,
     ) {
         let facts = facts!(self, own, callers);
-        let Some(time) = self.watch.measure(now, facts, round_trip) else {
+        let Some(time) = self.detector.measure(now, facts, round_trip) else {
             return;
         };
         self.roster.expire_leases(time, group);
-        for (member, silent) in self.watch.silent_members() {
+        for (member, silent) in self.detector.silent_members() {
             self.roster.found_silent(member, silent);
         }
-        self.watch.judge(now, facts!(self, own, callers), group);
+        self.detector.judge(now, facts!(self, own, callers), group);
     }
 }

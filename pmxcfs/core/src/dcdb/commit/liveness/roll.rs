@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    dcdb::commit::member::Member,
+    dcdb::commit::member::LocalMember,
     timing::PATIENCE,
     wire::{MemberId, control::Called},
 };
@@ -32,7 +32,13 @@ pub(super) struct Roll {
 }
 
 impl Roll {
-    pub(super) fn probed(&mut self, now: Instant, own: &Member, from: MemberId, called: Called) {
+    pub(super) fn probed(
+        &mut self,
+        now: Instant,
+        own: &LocalMember,
+        from: MemberId,
+        called: Called,
+    ) {
         self.probed_at.insert(from, now);
         let is_called =
             |member: &MemberId| called.contains(*member) && *member != from && *member != own.own();
@@ -76,7 +82,7 @@ impl Roll {
     }
 
     /// Whether a synchronization would hold up a healthy member: for example, this is n3, n2 hangs, and n1 does not.
-    pub(super) fn would_block_others(&self, own: &Member) -> bool {
+    pub(super) fn would_block_others(&self, own: &LocalMember) -> bool {
         let hangs = |member| self.missed.get(&member).is_some_and(|it| it.hangs());
         let others = || own.members().filter(|member| *member != own.own());
         others().any(hangs) && !others().all(hangs)

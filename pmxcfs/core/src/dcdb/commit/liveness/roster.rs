@@ -37,7 +37,7 @@ use std::{
 use super::roll::Roll;
 use crate::{
     dcdb::{
-        commit::{Outputs, Severity, group::GroupMembership, member::Member},
+        commit::{Outputs, Severity, group::GroupMembership, member::LocalMember},
         session::Session,
     },
     timing::{LEASE, SILENCE},
@@ -254,7 +254,7 @@ impl Roster {
     ///
     /// For example, n2 leaves while a change of n1 is under way. If n1 applied it alone, n2's tree could undo it on its
     /// return. But if n2 runs a legacy daemon that has begun to synchronize, it may have applied the change too.
-    pub(crate) fn is_left_alone(&self, own: &Member, members: &[MemberId]) -> bool {
+    pub(crate) fn is_left_alone(&self, own: &LocalMember, members: &[MemberId]) -> bool {
         let has_dropped_them =
             |member| self.has_said_hello(member) || self.unheard.contains(&member);
         members == [own.own()]
@@ -262,7 +262,7 @@ impl Roster {
             && own.members().all(has_dropped_them)
     }
 
-    pub(super) fn validate(&self, own: &Member) -> Result<(), &'static str> {
+    pub(super) fn validate(&self, own: &LocalMember) -> Result<(), &'static str> {
         let takes_part = |member| self.listed.contains(&member) && !self.is_excluded(member);
         ensure!(
             own.mode().is_error() || own.members().all(takes_part),
@@ -293,7 +293,7 @@ impl Roster {
     }
 
     /// A member whose disk counts in a majority's session has that majority's past.
-    pub(crate) fn note_counted(&mut self, own: &Member) {
+    pub(crate) fn note_counted(&mut self, own: &LocalMember) {
         if let Some(session) = own.session().filter(|it| !it.kind.is_offline()) {
             let is_counted = |node: &u32| {
                 session
@@ -337,13 +337,13 @@ impl Roster {
     }
 
     /// Whether no member can be a legacy daemon, whose tree would differ after a degraded session or a message in pieces.
-    pub(crate) fn have_all_said_hello_since_joining(&self, own: &Member) -> bool {
+    pub(crate) fn have_all_said_hello_since_joining(&self, own: &LocalMember) -> bool {
         own.members()
             .all(|member| self.has_said_hello_since_joining(member))
     }
 
     /// Whether all members can follow a switch to a session with fewer copies.
-    pub(crate) fn allows_fewer_copies(&self, own: &Member) -> bool {
+    pub(crate) fn allows_fewer_copies(&self, own: &LocalMember) -> bool {
         self.have_all_said_hello_since_joining(own)
             || own.session().is_some_and(Session::can_fall_back)
     }
@@ -362,12 +362,12 @@ impl Roster {
     }
 
     /// The members that are not left out, in order. The first one takes the steps that are up to the lowest member.
-    pub(crate) fn present(&self, own: &Member) -> impl Iterator<Item = MemberId> {
+    pub(crate) fn present(&self, own: &LocalMember) -> impl Iterator<Item = MemberId> {
         own.members().filter(|member| !self.is_left_out(*member))
     }
 
     /// The nodes of the members that are left out, or excluded. None next to a legacy member, which waits for all.
-    pub(crate) fn left_out_nodes(&self, own: &Member) -> Vec<u32> {
+    pub(crate) fn left_out_nodes(&self, own: &LocalMember) -> Vec<u32> {
         let says_hello = |member| self.has_said_hello(member);
         if !self.present(own).all(says_hello) {
             return Vec::new();
@@ -377,7 +377,7 @@ impl Roster {
     }
 
     /// Whether a synchronization would wait for a member that is left out, because that cannot be excluded.
-    pub(crate) fn would_block_synchronization(&self, own: &Member) -> bool {
+    pub(crate) fn would_block_synchronization(&self, own: &LocalMember) -> bool {
         let can_exclude =
             || own.participant.has_running_tree() && own.is_majority(self.present(own));
         own.members().any(|member| self.is_left_out(member)) && !can_exclude()
@@ -514,7 +514,7 @@ impl Roster {
     pub(crate) fn handle_note(
         &mut self,
         now: Instant,
-        own: &Member,
+        own: &LocalMember,
         from: MemberId,
         control: Control,
         out: &mut Outputs,
@@ -528,7 +528,7 @@ impl Roster {
                 self.exclusions.remove(&from.node);
                 if self.leases.remove(&from) == Some(Lease::Expired) {
                     let text = format!("pmxcfs on {} keeps up again", own.name_of(from.node));
-                    out.log(Severity::Detail, text);
+                    out.log(Severity::DaemonLog, text);
                 }
             }
             Control::Revoke { member, id } if member != own.own() => {
@@ -552,7 +552,14 @@ impl Roster {
     }
 
     /// The member `by` asks `member` to give up its lease. If several do, the first revocation counts.
-    fn revoke(&mut self, own: &Member, member: MemberId, id: u64, by: MemberId, out: &mut Outputs) {
+    fn revoke(
+        &mut self,
+        own: &LocalMember,
+        member: MemberId,
+        id: u64,
+        by: MemberId,
+        out: &mut Outputs,
+    ) {
         let is_own = by == own.own();
         if let Some(Lease::Revoked(earlier)) = self.leases.get_mut(&member) {
             earlier.is_own |= is_own;

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    dcdb::commit::{callers::Callers, member::Member, view::View},
+    dcdb::commit::{callers::Callers, member::LocalMember, view::View},
     numbers::TreeVersion,
     timing::{GRACE, NOTABLE_STALL},
 };
@@ -49,7 +49,13 @@ impl Stall {
     }
 
     /// Begins or ends a stall. In an active session, showing a newer version is progress and ends the stall.
-    pub(crate) fn update(&mut self, now: Instant, own: &Member, callers: &Callers, view: &View) {
+    pub(crate) fn update(
+        &mut self,
+        now: Instant,
+        own: &LocalMember,
+        callers: &Callers,
+        view: &View,
+    ) {
         let is_active = own.is_active();
         let is_busy = !is_active || !view.is_empty() || callers.wanted() > TreeVersion::ZERO;
         let waits_at = (own.is_member() && is_busy).then(|| view.version());

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     dcdb::{
-        commit::{group::GroupMembership, member::Member},
+        commit::{group::GroupMembership, member::LocalMember},
         session::Session,
     },
     numbers::TreeVersion,
@@ -212,7 +212,7 @@ impl Reports {
         now: Instant,
         from: MemberId,
         contact: Contact,
-        own: &Member,
+        own: &LocalMember,
     ) {
         let is_member = |member| member == from;
         let is_known = own.session().is_some_and(|it| it.members().any(is_member));
@@ -236,7 +236,7 @@ impl Reports {
         now: Instant,
         to: MemberId,
         version: TreeVersion,
-        own: &Member,
+        own: &LocalMember,
     ) {
         self.direct.exchange.waiting.insert(to);
         let writer = self.direct.exchange.writers.entry(to).or_default();
@@ -430,7 +430,7 @@ impl Reports {
 
     /// When the direct notes for a caller are overdue. Those that are merely late would be later still in the ring.
     fn overdue_at(&self, since: Instant, facts: Facts<'_>) -> Instant {
-        let calm = facts.watch.congested_until();
+        let calm = facts.detector.congested_until();
         calm.map_or(since, |at| at.max(since)) + self.direct_timeout(facts)
     }
 
@@ -455,7 +455,7 @@ impl Reports {
             () if !lacking(facts).any(|it| facts.roster.keeps_up(it)) => {
                 late + ON_PROBATION - self.direct_timeout(facts)
             }
-            () if facts.watch.is_calling_roll(facts.roster) => late,
+            () if facts.detector.is_calling_roll(facts.roster) => late,
             () => late + LARGE_GROUP_WAIT,
         })
     }
@@ -545,7 +545,7 @@ impl Reports {
         }
     }
 
-    pub(crate) fn handle_poll(&mut self, from: MemberId, version: TreeVersion, own: &Member) {
+    pub(crate) fn handle_poll(&mut self, from: MemberId, version: TreeVersion, own: &LocalMember) {
         self.notes.require(version.min(own.version()));
         self.notes.awaited = match from == own.own() {
             true => self.notes.awaited.max(self.direct.owed()),

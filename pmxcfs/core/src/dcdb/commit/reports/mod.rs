@@ -15,8 +15,8 @@ use self::{direct::Direct, ring::ProgressSender};
 use super::{
     callers::Callers,
     disk::{Demand, Disk, DiskPosition},
-    liveness::{Roster, Watch},
-    member::Member,
+    liveness::{FailureDetector, Roster},
+    member::LocalMember,
     view::View,
 };
 use crate::{numbers::TreeVersion, wire::note::Progress};
@@ -24,10 +24,10 @@ use crate::{numbers::TreeVersion, wire::note::Progress};
 /// A read-only view of the rest of the member, on which [`Reports`] bases its decisions.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
-    pub(super) member: &'a Member,
+    pub(super) member: &'a LocalMember,
     pub(super) callers: &'a Callers,
     pub(super) roster: &'a Roster,
-    pub(super) watch: &'a Watch,
+    pub(super) detector: &'a FailureDetector,
     pub(super) disk: &'a Disk,
     pub(super) view: &'a View,
 }

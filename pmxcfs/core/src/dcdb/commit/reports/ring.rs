@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::{Facts, Reports};
 use crate::{
-    dcdb::commit::{group::GroupMembership, member::Member},
+    dcdb::commit::{group::GroupMembership, member::LocalMember},
     numbers::TreeVersion,
     timing::{BUSY_TICK, REPEAT},
     wire::{
@@ -67,7 +67,7 @@ impl Reports {
         from: MemberId,
         route: Option<Route>,
         version: TreeVersion,
-        own: &Member,
+        own: &LocalMember,
     ) {
         let is_own = from == own.own();
         if is_own {

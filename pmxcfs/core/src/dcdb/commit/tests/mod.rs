@@ -185,7 +185,7 @@ impl Node {
                     note("leaves");
                 }
                 (Output::Synchronized, _) => note("session"),
-                (Output::Log(Severity::Detail, _), _) => {}
+                (Output::Log(Severity::DaemonLog, _), _) => {}
                 (Output::Log(severity, _), _) => note(&format!("{severity:?}")),
                 (output, _) => self.held.push(output),
             }

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     dcdb::{
-        commit::{group::GroupMembership, member::Member},
+        commit::{group::GroupMembership, member::LocalMember},
         session::Owed,
     },
     dfsm::{Mode, UPDATE_STEP},
@@ -99,7 +99,7 @@ impl Suspect {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::dcdb::commit) struct Watch {
+pub(in crate::dcdb::commit) struct FailureDetector {
     /// Since when this member has been in no session, or in one that is not established or settled.
     inactive_since: Option<Instant>,
     /// When the first probe of this wait is due, and the next one.
@@ -116,7 +116,7 @@ pub(in crate::dcdb::commit) struct Watch {
 }
 
 /// When to probe, and whom to call.
-impl Watch {
+impl FailureDetector {
     pub(crate) fn next_probe(&self) -> Option<Instant> {
         self.next_probe
     }
@@ -190,7 +190,7 @@ impl Watch {
         is_due && !is_skipped
     }
 
-    pub(crate) fn probed(&mut self, now: Instant, own: &Member) {
+    pub(crate) fn probed(&mut self, now: Instant, own: &LocalMember) {
         self.is_urgent = false;
         self.next_probe = self.next_probe.map(|_| now + own.limits().spacing);
     }
@@ -255,7 +255,7 @@ impl Watch {
 }
 
 /// For how long each member has held this one up.
-impl Watch {
+impl FailureDetector {
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         if let Some(suspect) = self.suspects.get_mut(&from) {
             suspect.has_spoken = true;
@@ -490,15 +490,15 @@ mod tests {
 
     #[test]
     fn member_that_stutters_is_not_stuck() {
-        let (mut watch, now) = (Watch::default(), corosync_os::clock::now());
+        let (mut detector, now) = (FailureDetector::default(), corosync_os::clock::now());
         let (member, time) = (MemberId { node: 1, pid: 1 }, Duration::from_millis(100));
         let mut answering = |every: u32| {
             let charge = |probe: u32| {
                 if probe.is_multiple_of(every) {
-                    watch.heard(member, 40);
+                    detector.heard(member, 40);
                 }
-                watch.charge(now, member, Due::Step(2), time);
-                watch.suspects[&member].answering
+                detector.charge(now, member, Due::Step(2), time);
+                detector.suspects[&member].answering
             };
             (0..200).map(charge).max()
         };
@@ -508,18 +508,18 @@ mod tests {
 
     #[test]
     fn member_that_answers_is_not_silent_however_long_it_owes() {
-        let (mut watch, now) = (Watch::default(), corosync_os::clock::now());
+        let (mut detector, now) = (FailureDetector::default(), corosync_os::clock::now());
         let (member, due) = (MemberId { node: 1, pid: 1 }, Due::Step(2));
-        let charge = |watch: &mut Watch| {
-            watch.charge(now, member, due, LEASE);
-            let suspect = watch.suspects[&member];
+        let charge = |detector: &mut FailureDetector| {
+            detector.charge(now, member, due, LEASE);
+            let suspect = detector.suspects[&member];
             (suspect.owing, suspect.silent)
         };
-        assert_eq!(charge(&mut watch), (Duration::ZERO, Duration::ZERO));
-        assert_eq!(charge(&mut watch), (LEASE, LEASE));
-        watch.heard(member, 40);
-        assert_eq!(charge(&mut watch), (2 * LEASE, Duration::ZERO));
-        watch.heard(member, BUSY_BYTES);
-        assert_eq!(charge(&mut watch), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(charge(&mut detector), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(charge(&mut detector), (LEASE, LEASE));
+        detector.heard(member, 40);
+        assert_eq!(charge(&mut detector), (2 * LEASE, Duration::ZERO));
+        detector.heard(member, BUSY_BYTES);
+        assert_eq!(charge(&mut detector), (Duration::ZERO, Duration::ZERO));
     }
 }
