@@ -1,10 +1,16 @@
 //! The replication core of `pmxcfs`: state machines and formats, without files, sockets or clocks.
 //!
-//! [`dcdb`] proposes and commits operations, [`dfsm`] orders them, [`memdb`] applies them, and [`wire`]
-//! encodes them. The daemon and the simulator each give them their own network, disk and time.
+//! | module | has |
+//! |---|---|
+//! | [`memdb`] | the tree, and the operations on it |
+//! | [`dfsm`] | the state machine of a group, which synchronizes the members and delivers their messages in order |
+//! | [`dcdb`] | a node's replica of the tree, its sessions and elections |
+//! | [`dcdb::commit`] | the path of a change, from its caller to the answer. A shell drives all of the above through this |
+//! | [`merge`] | the merge of offline changes |
+//! | [`status`] | the status group: the cluster log, and each node's keys |
+//! | [`wire`] | the formats of all messages |
 //!
-//! Other programs use these modules through `pmxcfs`, which exports them. What is hidden from the
-//! documentation is public for that crate only.
+//! The daemon and the simulators are the *shells*: each supplies its own network, disk and time.
 
 #![allow(
     rustdoc::private_intra_doc_links,

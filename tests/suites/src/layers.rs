@@ -1,6 +1,6 @@
 //! Checks that the modules of a crate only use those below them: none of a lower layer uses a higher
 //! one, and those of a directory do not depend on each other in a circle. Tests may use everything.
-//! Also checks the borders between the crates of `pmxcfs`.
+//! Also checks the borders between the crates of `pmxcfs`, and between the committer and its parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -30,6 +30,7 @@ fn modules(directory: &Path, parent: &[String], found: &mut BTreeMap<Module, Str
         match name {
             _ if name == "tests" || name.starts_with("test_") => {}
             _ if path.is_dir() => modules(&path, &module, found),
+            _ if path.extension().is_none_or(|extension| extension != "rs") => {}
             "mod" | "lib" | "main" => drop(found.insert(parent.to_vec(), code(&path))),
             _ => drop(found.insert(module, code(&path))),
         }
@@ -154,6 +155,20 @@ fn corosync_lite_modules_form_no_circle() {
     assert!(check("corosync-lite", &[]) > 200);
     assert!(check("corosync-lite/client", &[]) > 100);
     assert!(check("corosync-lite/os", &[]) > 2);
+}
+
+/// The other modules are parts: they decide, and change only what their signatures name.
+#[test]
+fn only_committer_changes_local_member() {
+    let mut all = BTreeMap::new();
+    let core = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../pmxcfs/core/src");
+    modules(&core, &[], &mut all);
+    assert!(all.values().any(|it| it.contains("struct LocalMember ")));
+    let acts = |code: &str| code.contains("impl Committer") || code.contains("mut LocalMember");
+    let acting = all.iter().filter(|(_, code)| acts(code));
+    let acting = Vec::from_iter(acting.map(|(module, _)| module.join("::")));
+    let own = ["", "::events", "::inputs", "::steps"].map(|it| format!("dcdb::commit{it}"));
+    assert_eq!(acting, own);
 }
 
 /// The packages that are compiled into one of the workspace, including itself, each with its features.

@@ -1,24 +1,33 @@
-//! The path of a change through a cluster node: when it is sent, stored, shown and answered.
+//! The commit path of a cluster node: when a change is sent, stored, shown and answered.
 //!
-//! A core without socket, clock, thread or random source, which the daemon and the simulator both
-//! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
-//! that is possible, and [`Committer::poll`] returns what the shell must do, in order.
+//! [`Committer`] is a state machine without socket, clock, thread or random source, which the daemon and the simulator both
+//! run. Input comes in through its `handle_*` methods. [`Committer::advance`] then takes every step that is possible, and
+//! [`Committer::poll`] returns what the shell must do, in order. The files in `examples` show that at work.
 //!
-//! The [`Committer`] only connects the parts below: `inputs` passes the input on, `events` follows what the state machine
-//! makes of it, and `steps` gives each part its facts and carries out what it decides. `probes` does that for the notes about
-//! leases. All parts read `member`, which has the replica and the session.
+//! The committer routes input and carries out decisions. It is in four files:
+//!
+//! | file | has |
+//! |---|---|
+//! | this one | the start, and the queries of the shell |
+//! | `inputs` | the inputs, each of which goes to the parts that it concerns |
+//! | `events` | the calls of the group's state machine, and the handling of what results from them |
+//! | `steps` | the steps of `advance` |
+//!
+//! The decisions are made by the *parts* below. Each gets the facts that it needs as arguments, and changes only itself and
+//! what its signature names. Most read the [`LocalMember`], which holds the state machine, the tree and the session. Only
+//! the committer may change that, and `tests/suites/src/layers.rs` checks it.
 //!
 //! | module | decides |
 //! |---|---|
+//! | `readiness` | when this node gets its write bits, and why it is read-only |
 //! | `callers` | when a change is sent; `callers::answers`, when its caller is answered |
 //! | `disk` | what is stored next, and whether the disk keeps up |
+//! | `view` | which tree readers see, and when the host gets `corosync.conf` |
 //! | `reports` | what this member tells the others about its progress, in the ring or directly |
-//! | `liveness` | which members keep up, and what readers on this node wait for |
+//! | `liveness` | which members keep up, when a lease ends, and what readers on this node wait for |
 //! | `group` | when this process joins the group, and which message it sends next |
-//! | `pace`, `pieces` | how fast a leader sends its tree; how a long message is split and put together |
-//! | `view` | which tree readers see |
+//! | `pace`, `pieces` | how fast a leader sends its tree; how a long message is split and reassembled |
 //! | `merging` | the steps by which offline changes reach the cluster |
-//! | `readiness` | for whose merges this node waits before it gets its write bits |
 //! | `up_to_date` | whether a minority may have missed changes, and so acts as without quorum |
 //! | `too_old` | who leaves if a member is too old for this one |
 //! | `listing` | whether `corosync.conf` lists this node, without which it accepts no changes |
