@@ -1,4 +1,4 @@
-//! A member that keeps to the old protocol, as the C daemon does. It takes the tree with the highest version, whole, and has
+//! A model of a legacy member, such as the C daemon. It adopts the whole tree with the highest version, and has
 //! no lineage and no merge. It stores a change when that is delivered, and answers at once.
 
 use std::time::{Duration, Instant};

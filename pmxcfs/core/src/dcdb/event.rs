@@ -13,7 +13,7 @@ use crate::{
     wire::{MemberId, control::Control, direct::Contact, note::Route},
 };
 
-/// What becomes of a change that is delivered outside the session of a majority.
+/// The treatment of a change that is delivered outside the session of a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     Applied,
@@ -37,7 +37,7 @@ pub(super) struct Delivered {
     pub(super) route: Option<Route>,
 }
 
-/// What has happened, in order.
+/// Something that has happened during an input of the state machine. The committer handles them in order.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     /// A change, the sequence number of its proposal if this process made it, and the tree after it.
@@ -85,7 +85,7 @@ pub(super) enum Event {
     Refused {
         is_tie: bool,
     },
-    /// This member sits the synchronization out.
+    /// This member skips the synchronization, because these members are too old for it.
     TooOld(TooOld),
     /// Another member has left because its database is from another cluster.
     Foreign(MemberId),

@@ -71,7 +71,10 @@ impl Dfsm {
             Mode::StartSync if self.owes_state => {
                 (1, members(&|it| it.claim.is_none() && it.state.is_none()))
             }
-            Mode::StartSync => (2, members(&|it| it.state.is_none() && it.twin.is_none())),
+            Mode::StartSync => (
+                2,
+                members(&|it| it.state.is_none() && it.same_state_as.is_none()),
+            ),
             Mode::Update => (UPDATE_STEP, self.updater_of(self.own).into_iter().collect()),
             _ => (UPDATE_STEP + 1, Vec::new()),
         }
@@ -79,7 +82,7 @@ impl Dfsm {
 
     /// Continues a synchronization that waits only for members on these nodes, as if their states were empty.
     ///
-    /// Each member decides that by itself, so it is only for a group whose members need not evaluate the same states.
+    /// Each member decides that independently, so it is only for a group whose members need not evaluate the same states.
     pub fn do_without(&mut self, app: &mut impl App, now: u64, nodes: &[u32]) {
         let is_left_out = |member: &MemberId| nodes.contains(&member.node);
         let (step, awaited) = self.awaited();
@@ -91,7 +94,7 @@ impl Dfsm {
             for member in members.filter(|member| awaited.contains(&member.id)) {
                 member.state = Some(Bytes::new());
             }
-            self.continue_round(app, now);
+            self.continue_synchronization(app, now);
         } else if self.members().find(|member| !is_left_out(member)) == Some(self.own) {
             self.state_timer.started();
             self.synchronize_again(now);
@@ -135,7 +138,7 @@ impl Dfsm {
                     member.claim = Some(claim);
                     self.state_timer.extend(now);
                 }
-                self.continue_round(app, now);
+                self.continue_synchronization(app, now);
             }
             Aside::Claim(..) => {}
         }
@@ -143,7 +146,7 @@ impl Dfsm {
 
     /// Ignores the rest of this synchronization, by taking an epoch that no other member has. The others may finish it
     /// without this member's state, and their updates would then be a reason to leave.
-    fn sit_out(&mut self, now: u64) {
+    fn skip_synchronization(&mut self, now: u64) {
         self.epoch = self.next_epoch(now);
     }
 
@@ -152,7 +155,7 @@ impl Dfsm {
         Epoch::new(self.epoch_counter, seconds(now), self.own)
     }
 
-    pub(super) fn state_if_opened(&mut self, app: &mut impl App, now: u64) {
+    pub(super) fn send_state_if_due(&mut self, app: &mut impl App, now: u64) {
         let has_opened = |it: &Peer| it.claim.is_some() || it.state.is_some();
         if !self.owes_state || self.mode != Mode::StartSync || !self.members.iter().all(has_opened)
         {
@@ -171,20 +174,29 @@ impl Dfsm {
         self.owes_state = false;
         let blob = match app.state_among(now, &openings, own) {
             Ok(Some(blob)) => blob,
-            Ok(None) => return self.sit_out(now),
+            Ok(None) => return self.skip_synchronization(now),
             Err(Violation(reason)) => return self.leave(reason),
         };
         let digests = app.state_digests(&openings).unwrap_or_default();
         for (at, (member, digest)) in self.members.iter_mut().zip(&digests).enumerate() {
-            member.twin = digests
+            member.same_state_as = digests
                 .iter()
                 .take(at)
                 .position(|earlier| earlier == digest);
         }
-        if self.members.iter().skip(1).all(|it| it.twin == Some(0)) {
+        if self
+            .members
+            .iter()
+            .skip(1)
+            .all(|it| it.same_state_as == Some(0))
+        {
             let states = Vec::from_iter(self.members().map(|id| (id, blob.clone())));
             self.evaluate(app, now, &states);
-        } else if self.members.get(own).is_some_and(|it| it.twin.is_none()) {
+        } else if self
+            .members
+            .get(own)
+            .is_some_and(|it| it.same_state_as.is_none())
+        {
             self.send_state(now, blob);
         }
     }

@@ -32,7 +32,7 @@ impl Dfsm {
 
     /// Processes queued messages: delivers those of synced members or moves them to the sync queue;
     /// drops those of members that left.
-    pub(super) fn empty_queue(&mut self, app: &mut impl App, now: u64) {
+    pub(super) fn drain_queue(&mut self, app: &mut impl App, now: u64) {
         let flags: BTreeMap<MemberId, bool> = self
             .members
             .iter()

@@ -78,7 +78,7 @@ pub struct Evaluation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
-/// The first thing that a member says in a synchronization.
+/// The first message of a member in a synchronization.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
     /// Its [claim](App::claim); its state follows.
@@ -87,7 +87,7 @@ pub enum Opening {
     State(Bytes),
 }
 
-/// The part that is specific to a group.
+/// The application of a group: the state that is replicated, and the meaning of its messages.
 pub trait App {
     /// Protocol version in the headers of this group.
     const PROTOCOL: u32;
@@ -110,8 +110,8 @@ pub trait App {
         None
     }
 
-    /// State of this process, given what all members have said, in member order. With `None`, it sits this
-    /// synchronization out: it stays in the group, sends no state, and waits for the next one.
+    /// State of this process, given what all members have said, in member order. With `None`, it skips this
+    /// synchronization: it stays in the group, sends no state, and waits for the next one.
     ///
     /// # Errors
     /// If this process cannot take part: it then leaves.

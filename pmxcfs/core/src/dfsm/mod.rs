@@ -85,7 +85,7 @@ struct Peer {
     /// Empty if this process [does without it](Dfsm::do_without).
     state: Option<Bytes>,
     /// The position of an earlier member that sends the same state for both.
-    twin: Option<usize>,
+    same_state_as: Option<usize>,
 }
 
 /// The state machine of one member of a group. It does not own its [`App`]: each input that may call that borrows it.
@@ -229,7 +229,7 @@ impl Dfsm {
         self.is_member = false;
         self.members.clear();
         self.queue.clear();
-        self.drop_round();
+        self.drop_synchronization();
         self.sync_queue.clear();
         self.actions.clear();
     }
@@ -253,7 +253,7 @@ impl Dfsm {
         if self.mode.is_error() {
             return;
         }
-        self.drop_round();
+        self.drop_synchronization();
         self.drop_openings();
         let mut sorted: Vec<MemberId> = members.to_vec();
         sorted.sort_unstable();
@@ -263,7 +263,7 @@ impl Dfsm {
             synced: false,
             claim: None,
             state: None,
-            twin: None,
+            same_state_as: None,
         };
         self.members = sorted.iter().copied().map(new).collect();
         self.is_member = sorted.contains(&self.own);
@@ -283,7 +283,7 @@ impl Dfsm {
         if joined && !self.resend_queue() {
             return;
         }
-        self.await_round(now);
+        self.await_synchronization(now);
         if lowest {
             let (time, epoch) = (seconds(now), self.epoch);
             self.send(&Message::SyncStart { time, epoch }, true);
@@ -349,7 +349,7 @@ impl Dfsm {
         }
     }
 
-    fn await_round(&mut self, now: u64) {
+    fn await_synchronization(&mut self, now: u64) {
         self.mode = Mode::StartSync;
         self.state_timer.begin(now);
     }
@@ -379,13 +379,13 @@ impl Dfsm {
         let mode = self.mode;
         match (mode, message) {
             (Mode::StartSync, Message::SyncStart { epoch, .. }) => {
-                self.start_round(app, now, from, epoch);
+                self.start_synchronization(app, now, from, epoch);
             }
             // Corosync may leave out that a member went away and came back. The others saw it and wait
             // for all states. A C daemon ignores this, and they wait until the next change.
             (Mode::Synced, Message::SyncStart { epoch, .. }) if self.members.len() > 1 => {
-                self.await_round(now);
-                self.start_round(app, now, from, epoch);
+                self.await_synchronization(now);
+                self.start_synchronization(app, now, from, epoch);
             }
             // Checksum messages only make sense when all are in sync. Proxmox VE's pmxcfs leaves
             // the group here.
@@ -412,7 +412,7 @@ impl Dfsm {
             (Mode::Update, Message::UpdateComplete { .. }) => self.finish_update(app, now),
             (Mode::Synced, Message::UpdateComplete { .. }) => {
                 self.set_synced_flags();
-                self.empty_queue(app, now);
+                self.drain_queue(app, now);
             }
             (Mode::Synced, Message::VerifyRequest { id, .. }) => {
                 self.verify_request(app, now, from, id)
@@ -425,7 +425,13 @@ impl Dfsm {
         }
     }
 
-    fn start_round(&mut self, app: &mut impl App, now: u64, from: MemberId, epoch: Epoch) {
+    fn start_synchronization(
+        &mut self,
+        app: &mut impl App,
+        now: u64,
+        from: MemberId,
+        epoch: Epoch,
+    ) {
         if self
             .members
             .first()
@@ -437,7 +443,7 @@ impl Dfsm {
         }
         self.epoch = epoch;
         self.state_timer.started();
-        self.drop_round();
+        self.drop_synchronization();
         if let Some(claim) = app.claim(now) {
             (self.owes_state, self.has_claimed) = (true, true);
             return self.send(&Aside::Claim(epoch, claim).into_message(), true);
@@ -462,15 +468,15 @@ impl Dfsm {
             return self.leave(format!("second state from {from} in one round"));
         }
         self.state_timer.extend(now);
-        self.continue_round(app, now);
+        self.continue_synchronization(app, now);
     }
 
     /// Sends this member's state, and evaluates all, as far as the claims and states so far allow.
-    fn continue_round(&mut self, app: &mut impl App, now: u64) {
-        self.state_if_opened(app, now);
+    fn continue_synchronization(&mut self, app: &mut impl App, now: u64) {
+        self.send_state_if_due(app, now);
         let collected = |member: &Peer| {
             let sender = member
-                .twin
+                .same_state_as
                 .map_or(Some(member), |at| self.members.get(at))?;
             Some((member.id, sender.state.clone()?))
         };
@@ -519,7 +525,7 @@ impl Dfsm {
             self.enter_synced(app, now);
         } else {
             self.mode = Mode::Update;
-            self.empty_queue(app, now);
+            self.drain_queue(app, now);
         }
     }
 
@@ -538,14 +544,14 @@ impl Dfsm {
                 return;
             }
         }
-        self.empty_queue(app, now);
+        self.drain_queue(app, now);
     }
 
     fn enter_synced(&mut self, app: &mut impl App, now: u64) {
         self.set_synced(now);
         let messages = app.synced(now);
         self.send_normals(now, messages);
-        self.empty_queue(app, now);
+        self.drain_queue(app, now);
     }
 
     fn set_synced(&mut self, now: u64) {
@@ -580,11 +586,11 @@ impl Dfsm {
         for member in &mut self.members {
             member.claim = None;
             member.state = None;
-            member.twin = None;
+            member.same_state_as = None;
         }
     }
 
-    fn drop_round(&mut self) {
+    fn drop_synchronization(&mut self) {
         self.drop_states();
         self.updates.clear();
     }

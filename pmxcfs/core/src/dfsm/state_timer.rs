@@ -8,7 +8,7 @@
 //! Leaving does not help if a member is merely slow. So the timer starts again with each state that
 //! arrives, and after a pause of the waiting daemon. It stands still if no member can be a C daemon
 //! that has missed the change, unless a member answers roll calls and still sends no state
-//! (`FailureDetector::is_merely_slow`). The timer of the status group stands still while the configuration
+//! (`FailureDetector::is_progressing`). The timer of the status group stands still while the configuration
 //! group is waiting too.
 //!
 //! The callers of a member that leaves for this reason keep waiting, and get `EBUSY` only if its

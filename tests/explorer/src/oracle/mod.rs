@@ -1,5 +1,6 @@
-//! Judges a cluster by what its callers were told and its readers saw. It knows nothing of elections or merges, and
-//! only a lost database, an old image or a C daemon relaxes it.
+//! The oracle: checks a cluster by the answers that its callers got and the trees that its readers saw.
+//!
+//! It knows nothing of elections or merges, and only a lost database, an old image or a C daemon relaxes it.
 //!
 //! Each change of an object builds on the one whose value it replaces. A tree *keeps* a change if it has the value of
 //! that change, or of one that builds on it. Two changes of an object are *rivals* if neither builds on the other.
@@ -65,7 +66,7 @@ struct Change {
     node: Option<usize>,
 }
 
-/// What a C daemon would have in the place of a node: of two trees, the higher version wins.
+/// The tree that a C daemon would have instead of this node's: of two trees, the higher version wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Floor {
     version: u64,
@@ -111,7 +112,7 @@ pub(crate) struct Oracle {
     forgotten: Changes,
     /// The work on trees that have grown from an empty database.
     afresh: Changes,
-    /// What may give way next to a C daemon even if it has the highest version, as a listed conflict.
+    /// The changes that may lose next to a C daemon even if it has the highest version, as a listed conflict.
     outranked: Changes,
     /// What may be a conflict although it has no rival.
     yielded: Changes,
@@ -121,7 +122,7 @@ pub(crate) struct Oracle {
     is_divided: bool,
     /// What readers could see before the present event, also without write bits. Everything, if that is not judged.
     exposed: Changes,
-    /// The majority that is serving, if there is one, and whether all of it answers and has its past.
+    /// The majority that is serving, if there is one, and whether all of it answers and has its whole history.
     serving: Nodes,
     is_surely_serving: bool,
     /// Whether HA manages a guest.
@@ -524,7 +525,7 @@ impl Oracle {
         self.known[node] |= self.values_in(tree) & self.known_to(members);
     }
 
-    /// Checks a node with write bits in a cluster that has come to rest.
+    /// Checks a node with write bits in a cluster that has become idle.
     pub(crate) fn rests(
         &mut self,
         node: usize,

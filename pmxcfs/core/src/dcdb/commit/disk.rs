@@ -1,4 +1,4 @@
-//! What is stored next, and whether the disk keeps up.
+//! The schedule of the database: which transaction and sync come next, and whether the disk keeps up.
 //!
 //! A job takes the database from the state that it has to the working state, whatever lies between.
 //! So a slow disk gets larger transactions instead of a queue, and a job that failed is simply tried
@@ -128,11 +128,11 @@ impl Disk {
     }
 
     /// Whether a power cut could undo the record that this offline session has shown its changes.
-    pub(super) fn may_drop_record(&self, member: &LocalMember) -> bool {
+    pub(super) fn may_lose_record(&self, member: &LocalMember) -> bool {
         member.is_offline() && self.awaits_sync()
     }
 
-    /// Whether a job is under way whose end is likely to be near.
+    /// Whether a job is under way that is likely to finish soon.
     pub(super) fn is_busy_briefly(&self, now: Instant) -> bool {
         self.running
             .as_ref()
@@ -325,8 +325,8 @@ impl Disk {
         }
     }
 
-    /// Notices a disk that is slow or hangs.
-    pub(super) fn watch(&mut self, now: Instant, out: &mut Outputs) {
+    /// Detects a disk that is slow or hangs.
+    pub(super) fn check_delay(&mut self, now: Instant, out: &mut Outputs) {
         let is_slow = self.is_late_by(now, Duration::ZERO);
         match (std::mem::replace(&mut self.is_slow, is_slow), is_slow) {
             (false, true) => {

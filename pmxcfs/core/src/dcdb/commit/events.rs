@@ -1,4 +1,4 @@
-//! Runs the state machine, and follows the events and actions to which an input leads.
+//! The committer's calls of the group's state machine, and its handlers for the events and actions that result.
 
 use std::{sync::Arc, time::Instant};
 
@@ -58,12 +58,12 @@ impl Committer {
             self.pieces.forget();
         }
         while let Some(event) = self.member.participant.poll_event() {
-            self.follow(now, event);
+            self.handle_event(now, event);
         }
         self.take_actions(now);
     }
 
-    fn follow(&mut self, now: Now, event: Event) {
+    fn handle_event(&mut self, now: Now, event: Event) {
         match event {
             Event::Applied(change, own, tree) => self.applied(change, own, *tree),
             Event::Delivered(event) => self.delivered(now.at, &event),
@@ -74,8 +74,8 @@ impl Committer {
             } => self.replace_tree(*tree, warning, is_continued),
             Event::Conf { reload } => self.view.conf_changed(reload),
             Event::GrantUnlock { path, checksum } => {
-                self.send_aside(now, &FuseMessage::Unlock { checksum, path });
-                // No caller waits for the commit, so a barrier has to find out if a silent member holds it up.
+                self.send_unawaited(now, &FuseMessage::Unlock { checksum, path });
+                // No caller waits for the commit, so a barrier must detect a silent member that blocks it.
                 self.liveness.lease.begin_barrier();
             }
             Event::Ledger(edits) => drop(self.disk.edit(edits)),
@@ -89,7 +89,7 @@ impl Committer {
             }
             Event::Polled(from, version) => {
                 if from != self.member.own() {
-                    self.reports.doubt_paths(now.at, report_facts!(self));
+                    self.reports.recheck_paths(now.at, report_facts!(self));
                 }
                 self.reports.handle_poll(from, version, &self.member);
                 self.disk.prove(self.member.standing().proven());
@@ -115,7 +115,7 @@ impl Committer {
             Event::Switched(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
             Event::TooOld(old) => self.meet_too_old(now, &old),
-            Event::Foreign(member) => self.meet_foreign(member.node),
+            Event::Foreign(member) => self.log_foreign(member.node),
         }
     }
 
@@ -164,7 +164,7 @@ impl Committer {
         let (member, from, version) = (&self.member, event.from, event.version);
         self.view.delivered(member, from, version);
         if self.member.readiness.awaits_merge_of(from.node) {
-            self.callers.moved(now);
+            self.callers.note_progress(now);
         }
         (self.reports).note_delivery(now, from, event.route, version, member);
         self.callers.delivered(now, member, event, &mut self.out);
@@ -181,8 +181,12 @@ impl Committer {
     /// See [`Event::Replaced`].
     fn replace_tree(&mut self, tree: Tree, warning: Option<String>, is_continued: bool) {
         let lacks_nothing = warning.is_none() && self.member.merge_queue().is_empty();
-        self.callers
-            .outlast_tree(tree.version(), is_continued, lacks_nothing, &mut self.out);
+        self.callers.handle_replaced_tree(
+            tree.version(),
+            is_continued,
+            lacks_nothing,
+            &mut self.out,
+        );
         let lacks_locks = missing_holders(self.view.tree(), &tree)
             .any(|it| self.member.readiness.awaits_merge_of(it));
         let queue = self.member.participant.merge_queue_mut();
@@ -196,8 +200,9 @@ impl Committer {
         }
     }
 
-    /// Keeps the other members from waiting for this one's readers while it merges. It comes from another partition, so
-    /// what its kernel has cached is no older than what it has shown until now.
+    /// Gives up the lease during a merge, so that the others do not wait for this member's readers.
+    ///
+    /// It comes from another partition, so what its kernel has cached is no older than what it has shown until now.
     pub(super) fn announce_merge(&mut self) {
         if self.merging.is_unfinished() && (self.member.is_ready() || self.liveness.lease.is_held())
         {
@@ -211,7 +216,7 @@ impl Committer {
         match (self.too_old).meet(&self.member, old, &mut self.group, &mut self.out) {
             Verdict::Stay => self.member.readiness.outvote_old_nodes(),
             Verdict::GiveWay(refusal) => {
-                self.note_refusal(refusal);
+                self.record_refusal(refusal);
                 self.out.push(Output::Leave(None));
                 self.start_over(now.at + TOO_OLD_PAUSE);
                 self.callers.abort_all(&mut self.out);
@@ -220,7 +225,7 @@ impl Committer {
     }
 
     /// See [`Event::Foreign`].
-    fn meet_foreign(&mut self, node: u32) {
+    fn log_foreign(&mut self, node: u32) {
         let text = format!(
             "the host at the address of {} has the database of another cluster, or of a \
              standalone node; it is refused and changes nothing",
@@ -241,11 +246,11 @@ impl Committer {
              pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
         };
         self.group.refuse(self.member.own().node, is_tie);
-        self.note_refusal(Refusal::ForeignDatabase(text.to_owned()));
+        self.record_refusal(Refusal::ForeignDatabase(text.to_owned()));
     }
 
     /// Makes this node read-only, and logs why unless that is known already.
-    fn note_refusal(&mut self, refusal: Refusal) {
+    fn record_refusal(&mut self, refusal: Refusal) {
         if self.member.readiness.refuse(&refusal) {
             self.out.log(Severity::Error, refusal.text());
         }
@@ -255,19 +260,19 @@ impl Committer {
         let text = format!("leaving the configuration group: {reason}");
         self.out.log(Severity::DaemonLog, text);
         let has_timed_out = self.member.dfsm.has_timed_out();
-        let (last, pause) = self.group.farewell(has_timed_out);
+        let (last, pause) = self.group.last_message(has_timed_out);
         self.out.push(Output::Leave(last));
         self.start_over(now.at + pause);
-        // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
+        // A timeout does not mean that this member's tree is wrong, so its callers keep waiting. They are answered if the next
         // session begins with that tree.
         if has_timed_out && !self.merging.is_active() {
-            self.callers.leave_round();
+            self.callers.leave_synchronization();
         } else {
             self.callers.abort_all(&mut self.out);
         }
     }
 
-    /// Another member has gone on without this one. Its callers and readers wait until it is back.
+    /// Another member has excluded this one. Its callers and readers wait until it is back.
     pub(super) fn leave_excluded(&mut self, now: Now, by: MemberId) {
         let text = format!(
             "this node did not answer in time, and {} has gone on without it; calls wait until \

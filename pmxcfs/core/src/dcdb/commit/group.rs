@@ -23,7 +23,7 @@ fn encoded(note: &Note) -> Bytes {
     Dfsm::make_note(Participant::PROTOCOL, note.encode())
 }
 
-/// A message that could not be sent, and is given up.
+/// A message that could not be sent, and is not retried.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) error: McastError,
@@ -164,11 +164,11 @@ impl GroupMembership {
     }
 
     /// The last message of a member that leaves, and the pause before it rejoins.
-    pub(super) fn farewell(&self, has_timed_out: bool) -> (Option<Bytes>, Duration) {
+    pub(super) fn last_message(&self, has_timed_out: bool) -> (Option<Bytes>, Duration) {
         match self.refusal {
             Some(pause) => (Some(encoded(&Note::Refused)), pause),
-            // After a timeout, announce the return. Otherwise the others would take this daemon for stopped, and might
-            // go on with an older tree.
+            // After a timeout, announce the return. Otherwise the others would count this daemon as stopped, and might
+            // continue with an older tree.
             None => (
                 has_timed_out.then(|| encoded(&Note::Control(Control::Away))),
                 REJOIN_PAUSE,

@@ -1,6 +1,7 @@
-//! Gives the cluster its [ID](crate::cluster_id), by the rule of the C daemon, so that only one member does so in any mix.
+//! The writer of the cluster's [ID](crate::cluster_id). It follows the rule of the C daemon, so that only one member writes
+//! the ID in a mixed cluster too.
 //!
-//! Unlike that daemon, this one puts back the ID that it has last seen, if an older member has let somebody remove it.
+//! Unlike that daemon, this one restores the ID that it has last seen, if an older member has allowed its removal.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +46,7 @@ impl IdWriter {
     }
 }
 
-/// Whether this member is the one that makes the ID. Nodes count, not votes: any two majorities of the nodes have one in
+/// Whether this member is the one that creates the ID. Nodes count, not votes: any two majorities of the nodes have one in
 /// common, so the second one learns the ID of the first.
 fn is_chosen(own: &LocalMember) -> bool {
     let configured = &own.nodes.nodes;

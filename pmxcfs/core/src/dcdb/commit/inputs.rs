@@ -1,4 +1,4 @@
-//! Passes each input on to the parts that it concerns.
+//! The committer's inputs. Each is passed to the parts that it concerns.
 //!
 //! When the connection to Corosync is lost, the node handles the messages that were already
 //! delivered, and then acts as without quorum. It shows only itself as online, tries to reconnect
@@ -76,7 +76,7 @@ impl Committer {
         self.accepts()?;
         if self.member.has_entered() {
             let path = path.clone();
-            self.send_aside(now, &FuseMessage::UnlockRequest { checksum, path });
+            self.send_unawaited(now, &FuseMessage::UnlockRequest { checksum, path });
         }
         Ok(())
     }
@@ -265,8 +265,8 @@ impl Committer {
     /// They synchronize at the first hello, since not every member may notice the ring. Until then, this one
     /// confirms nothing. A legacy member would ignore that synchronization, so the trees are verified instead.
     ///
-    /// If the others have had to wait for this member, it calls the roll first, and says hello when it hears one of them.
-    /// So it goes on if they all hang.
+    /// If the others have had to wait for this member, it sends a roll call first, and says hello when it hears one of them.
+    /// So it continues if they all hang.
     ///
     /// For example, n1 grants a lock, and n3 misses that because its Corosync is paused. n1 and n2 form a ring, and then
     /// another with n3, and both break before they have reported anything. In the third ring, no member seems to have left
@@ -332,19 +332,19 @@ impl Committer {
             && self.member.dfsm.awaited().1.contains(&from)
         {
             // The sender still owes its state, but is working through its backlog, so callers keep waiting.
-            self.callers.moved(now.at);
+            self.callers.note_progress(now.at);
         }
         let Some(message) = self.assemble(now, from, message) else {
             return;
         };
         if Message::is_update(&message) {
-            self.reports.near_paths(now.at);
-            self.callers.moved(now.at);
+            self.reports.note_path_progress(now.at);
+            self.callers.note_progress(now.at);
             if from == self.member.own() {
                 self.pieces.pace(Lane::Update).returned(now.at);
             }
         }
-        // The message may start a synchronization, and so need this member's claim.
+        // The message may start a synchronization, which needs this member's claim.
         self.activity_at_last_message = Activity {
             is_serving: self.member.is_ready(),
             is_merging: self.expects_changes(now),
@@ -356,7 +356,7 @@ impl Committer {
         });
     }
 
-    /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
+    /// The message to deliver: `message` itself if it is not a piece, or the whole message if it is a head. `None` for a
     /// piece of a tail, and for a message that is incomplete.
     fn assemble(&mut self, now: Now, from: MemberId, message: &Bytes) -> Option<Bytes> {
         let Some(piece) = Piece::of(Participant::PROTOCOL, message) else {
@@ -366,7 +366,7 @@ impl Committer {
             return None;
         }
         if !piece.is_head {
-            self.callers.moved(now.at);
+            self.callers.note_progress(now.at);
             let is_own = from == self.member.own();
             self.pieces.add(now.at, from, is_own, &piece);
             return None;

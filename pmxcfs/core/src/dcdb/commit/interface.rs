@@ -1,4 +1,4 @@
-//! What goes into the commit rules and what comes out.
+//! The types of the committer's inputs and outputs.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -143,7 +143,7 @@ impl Outputs {
 /// Sends a message to the group.
 pub(super) type Mcast<'a> = &'a mut dyn FnMut(&Bytes) -> Result<(), McastError>;
 
-/// What limits the guarantees on a node.
+/// The status of a node: all that limits its guarantees.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Summary {
     /// Names of the members that run a legacy daemon, such as the C daemon.

@@ -1,4 +1,4 @@
-//! Keeps a member that `corosync.conf` does not list from accepting changes.
+//! The check that `corosync.conf` lists this node. A member that it does not list accepts no changes.
 //!
 //! Its Corosync may keep quorum after the others have dropped it: with `two_node`, a QDevice or enough votes, or together
 //! with other dropped nodes. It still stores, shows and merges as any member, since the others count on that until they

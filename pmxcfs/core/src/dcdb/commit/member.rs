@@ -1,4 +1,4 @@
-//! What all parts know about this member: its replica, its session, and how far it has entered that.
+//! The local member: its state machine, tree, session and write bits. The parts read it, and only the committer changes it.
 
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::{
     wire::MemberId,
 };
 
-/// Where this member has begun a session.
+/// The point at which this member has entered a session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Entry {
     /// The sequence number of the database state that holds this member's promise.
@@ -28,7 +28,7 @@ pub(super) struct Entry {
     pub(super) start: TreeVersion,
 }
 
-/// This member's own steps in a session.
+/// How far this member has entered its session.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
     /// It is not in sync.

@@ -1,4 +1,4 @@
-//! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
+//! The merge of this node's offline changes into the cluster's tree, one step at a time.
 
 use super::{
     Now, Outputs, Severity,
@@ -97,7 +97,7 @@ impl Merging {
 
     /// Wakes an idle merge if the tree has changed, which may have made room for what could not be merged. Also wakes
     /// one that waits for other members, since its turn may have come.
-    pub(super) fn look_again(&mut self, version: TreeVersion, queue: &MergeQueue) {
+    pub(super) fn retry_if_changed(&mut self, version: TreeVersion, queue: &MergeQueue) {
         if queue.is_waiting() || !matches!(self.state, State::Idle(tried) if tried == version) {
             self.wake();
         }
@@ -132,7 +132,7 @@ impl Merging {
                         | ProposeError::Forbidden(_)
                         | ProposeError::InvalidContent(_)),
                     ) => Outcome::Refused(error.to_string()),
-                    // The other errors are no verdict on the change itself, so the merge looks at it again.
+                    // The other errors say nothing about the change itself, so the merge retries it.
                     Err(_) => Outcome::Unknown,
                 };
                 if let Some(place) = outcomes.get_mut(at) {

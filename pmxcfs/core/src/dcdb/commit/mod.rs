@@ -145,7 +145,7 @@ use crate::{
     wire::{MemberId, lineage::Activity},
 };
 
-/// The commit rules of one node.
+/// The state machine of one cluster node; see the [module](self).
 #[derive(Clone, Debug)]
 pub struct Committer {
     pub(crate) member: LocalMember,
@@ -170,7 +170,7 @@ pub struct Committer {
 
 /// The start.
 impl Committer {
-    /// For the tree and the ledger that the database holds. `seed`: a random number.
+    /// Starts a member with the tree and the ledger that its database holds. `seed`: a random number.
     #[must_use]
     pub fn new(
         now: Now,
@@ -246,9 +246,9 @@ impl Committer {
     }
 }
 
-/// What the shell asks.
+/// Queries and outputs, for the shell.
 impl Committer {
-    /// Takes the next thing to do.
+    /// Takes the next output.
     #[must_use]
     pub fn poll(&mut self) -> Option<Output> {
         self.out.pop()
@@ -397,7 +397,7 @@ impl Committer {
         is_member && self.liveness.lease.owes_barrier()
     }
 
-    /// What readers must do at present.
+    /// Whether readers must wait for a barrier.
     #[must_use]
     pub fn reads(&self) -> Reads {
         if self.member.is_ready() && (!self.liveness.lease.is_held() || self.is_catching_up()) {
@@ -419,7 +419,7 @@ impl Committer {
         self.liveness.lease.has_passed(barrier)
     }
 
-    /// What limits the guarantees on this node.
+    /// The status of this node: all that limits its guarantees.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let legacy = self.member.session().map_or(&[][..], Session::legacy);
@@ -459,7 +459,7 @@ impl Committer {
                 .collect(),
             is_writable,
             is_synced,
-            progress: (!is_writable && !is_synced).then(|| self.callers.moves()),
+            progress: (!is_writable && !is_synced).then(|| self.callers.progress_count()),
             left_behind: slow.into_iter().collect(),
         }
     }
@@ -470,7 +470,7 @@ impl Committer {
         self.member.participant.takes_saves()
     }
 
-    /// The nodes whose daemons are silent, and without which the others go on.
+    /// The nodes whose daemons are silent, and without which the others continue.
     #[must_use]
     pub fn left_out_nodes(&self) -> Vec<u32> {
         self.liveness.roster.left_out_nodes(&self.member)
@@ -482,7 +482,7 @@ impl Committer {
         self.liveness.detector.awaited_nodes().collect()
     }
 
-    /// How often this process has waited in vain for the direct notes about a change.
+    /// How often the direct notes about a change have timed out, so that this process fell back to the ring.
     #[must_use]
     pub fn fallbacks(&self) -> u64 {
         self.reports.fallbacks()

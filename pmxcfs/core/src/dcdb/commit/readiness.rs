@@ -134,7 +134,7 @@ pub(super) struct ReadyFacts {
     pub(super) has_disk_trouble: bool,
     pub(super) merge: MergeFacts,
     /// When something slow, such as the merge of another member, last made progress.
-    pub(super) moved_at: Option<Instant>,
+    pub(super) progress_at: Option<Instant>,
 }
 
 impl ReadyFacts {
@@ -266,9 +266,9 @@ impl Readiness {
         }
         let can_merge = facts.is_active && facts.is_quorate;
         merges.since = can_merge.then(|| merges.since.unwrap_or(now));
-        let moved_at = merges.since.and(merges.since.max(facts.moved_at));
+        let progress_at = merges.since.and(merges.since.max(facts.progress_at));
         let is_waiting = !self.is_ready || facts.merge.is_unfinished;
-        if is_waiting && moved_at.is_some_and(|at| now >= at + MERGE_WAIT) {
+        if is_waiting && progress_at.is_some_and(|at| now >= at + MERGE_WAIT) {
             decision.given_up = std::mem::take(&mut merges.members);
         }
         decision

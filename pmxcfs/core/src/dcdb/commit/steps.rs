@@ -44,7 +44,7 @@ impl Committer {
             self.tick(now, late);
         }
         // First what the input has made possible: each of these steps can enable the next.
-        self.watch_disk(now);
+        self.check_disk(now);
         self.trust_order_if_alone();
         self.check_up_to_date(now);
         self.activate(now);
@@ -53,7 +53,7 @@ impl Committer {
         self.liveness.detector.note_answers(now.at, facts!(self));
         // Then the notes about the result. A probe is queued only if no other note is.
         self.report(now);
-        self.watch_members(now, beat);
+        self.check_members(now, beat);
         self.update_readiness(now);
         self.up_to_date.note_progress(&self.member);
         (self.listing).update(self.view.tree(), &self.member, &mut self.out);
@@ -77,16 +77,16 @@ impl Committer {
         let was_paused = late >= LONG_PAUSE;
         if late >= TICK {
             // The callers' changes may be in that backlog too, so restart their timeout.
-            self.callers.moved(now.at);
+            self.callers.note_progress(now.at);
         }
-        if was_paused || self.liveness.detector.is_merely_slow(facts!(self)) {
+        if was_paused || self.liveness.detector.is_progressing(facts!(self)) {
             self.member.dfsm.wait_longer(now.steady);
         }
         self.drive(now, |dfsm, app| dfsm.handle_tick(app, now.steady));
         self.liveness.roster.note_counted(&self.member);
         self.liveness.tick(now.at, &self.member, &mut self.group);
         self.resync_if_votes_changed(now);
-        self.look_for_lost(now);
+        self.detect_lost_changes(now);
         if self.is_first() {
             self.member.dfsm.take_over_verification();
         }
@@ -96,7 +96,7 @@ impl Committer {
             self.say_hello(now);
         }
         self.merging
-            .look_again(self.member.version(), self.member.merge_queue());
+            .retry_if_changed(self.member.version(), self.member.merge_queue());
     }
 
     /// Whether this is the lowest member that is not left out.
@@ -105,8 +105,8 @@ impl Committer {
         first.is_some_and(|member| member.node == self.member.own().node)
     }
 
-    /// After a skipped ring, a member that is left out confirms nothing before the trees have been compared. So if all
-    /// others are, this one goes on, and they synchronize when one of them speaks.
+    /// After a skipped ring, a member confirms nothing until the trees have been compared. But if all others are left
+    /// out, this one continues, and they synchronize when one of them sends a message.
     fn trust_order_if_alone(&mut self) {
         let (own, roster) = (&self.member, &self.liveness.roster);
         if roster.owes_hello() && own.has_entered() && roster.present(own).eq([own.own()]) {
@@ -130,7 +130,7 @@ impl Committer {
     }
 
     /// Sends a message whose delivery shows whether earlier changes are lost.
-    fn look_for_lost(&mut self, now: Now) {
+    fn detect_lost_changes(&mut self, now: Now) {
         self.callers.expire(now.at, &mut self.out);
         if self.callers.is_late(now.at) && self.member.has_entered() && !self.group.has_unsent() {
             // No such lock exists, so the message has no effect.
@@ -138,21 +138,21 @@ impl Committer {
                 checksum: Digest::default(),
                 path: Bytes::from_static(b"priv/lock/-"),
             };
-            self.send_aside(now, &message);
+            self.send_unawaited(now, &message);
         }
     }
 
     /// Sends a message for which no caller waits.
-    pub(super) fn send_aside(&mut self, now: Now, message: &FuseMessage) {
+    pub(super) fn send_unawaited(&mut self, now: Now, message: &FuseMessage) {
         let (subtype, payload) = (message.subtype(), message.encode());
         let (_, message) = self.member.dfsm.make_normal(now.unix, subtype, payload);
         self.group.send(message, false);
     }
 
-    /// Notices a disk that is slow or hangs, and leaves the group if commits have waited too long for it. While another
+    /// Detects a disk that is slow or hangs, and leaves the group if commits have waited too long for it. While another
     /// daemon hangs, leaving would only make the others wait longer.
-    fn watch_disk(&mut self, now: Now) {
-        self.disk.watch(now.at, &mut self.out);
+    fn check_disk(&mut self, now: Now) {
+        self.disk.check_delay(now.at, &mut self.out);
         let (roster, failed_disk) = (&self.liveness.roster, &mut self.liveness.failed_disk);
         failed_disk.update(now.at, &self.member, roster, self.disk.has_failed());
         let can_degrade = || roster.allows_fewer_copies(&self.member);
@@ -207,7 +207,7 @@ impl Committer {
             self.member.participant.establish(kind);
         }
         let state = self.disk.begin_session(self.member.standing().lineage());
-        // Nobody waits for that in a fallback, but it shows whose disks work well enough to restore the session.
+        // No caller waits for that in a fallback, but it shows whose disks work well enough to restore the session.
         if let Kind::Majority(_) | Kind::Fallback(_) = kind {
             self.disk.want_synced(state);
         }
@@ -321,7 +321,7 @@ impl Committer {
         }
     }
 
-    /// Shows what is committed and answers what is confirmed, also before a session ends.
+    /// Shows what is committed, and answers the callers of what is confirmed. Also called just before a session ends.
     pub(super) fn settle(&mut self, now: Now) {
         if self.member.participant.doubts_order() {
             return;
@@ -390,7 +390,7 @@ impl Committer {
         let (member, roster) = (&self.member, &self.liveness.roster);
         let (synced, session) = (self.disk.synced(), member.entered());
         let is_current =
-            synced.generation == self.tree().generation() && !self.disk.may_drop_record(member);
+            synced.generation == self.tree().generation() && !self.disk.may_lose_record(member);
         SyncFacts {
             synced: is_current.then_some(synced.version),
             durable: session.map_or(TreeVersion::ZERO, |it| {
@@ -449,8 +449,8 @@ impl Committer {
             .send_progress(now.at, report_facts!(self), &mut self.group);
     }
 
-    /// Notes what this member waits for, and sends the probe that is due.
-    fn watch_members(&mut self, now: Now, beat: Beat) {
+    /// Updates the failure detector and the lease, and sends the probe that is due.
+    fn check_members(&mut self, now: Now, beat: Beat) {
         // While a minority waits for the other daemons, its tree may lack their changes, and passes no barrier.
         let shown = match self.member.is_ready() {
             true => self.progress().shown,
@@ -511,7 +511,7 @@ impl Committer {
             is_catching_up: self.is_catching_up(),
             has_disk_trouble: self.disk.trouble().is_some(),
             merge: self.merge_facts(now),
-            moved_at: self.callers.moved_at(),
+            progress_at: self.callers.progress_at(),
         };
         let decision = self.member.readiness.update(now.at, &facts);
         if decision.announces_merged {

@@ -1,6 +1,6 @@
-//! What this member does when it meets one that is more than one [level](crate::wire::level) of the protocol behind.
+//! The rule for members that are too old: more than one [level](crate::wire::level) of the protocol behind this one.
 //!
-//! The two would elect by different rules, so this member sits that synchronization out: it sends no state, and promises
+//! The two would elect by different rules, so this member skips that synchronization: it sends no state, and promises
 //! nothing. To the others, it looks like a member that has paused after its claim. Then one side has to leave:
 //!
 //! | the nodes that are known to be too old have | who leaves |

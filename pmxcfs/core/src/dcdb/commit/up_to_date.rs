@@ -1,17 +1,17 @@
-//! Whether members without a majority of the copies know that they have all changes.
+//! The rule for a minority: whether members without a majority of the copies know that they have all changes.
 //!
 //! A QDevice's vote proves that no other node works now, but not that none has worked since. So a minority can continue
 //! to accept changes, but cannot begin to, unless it has worked last. Until then it waits, and acts as without quorum.
 //!
-//! | a minority goes on if | because |
+//! | a minority continues if | because |
 //! |---|---|
-//! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since, nor [stood still](super::Committer::handle_absence) | no other partition has had quorum |
+//! | one of its members is *up to date*: it has had all changes, and has lost neither quorum nor the group since, nor [been suspended](super::Committer::handle_absence) | no other partition has had quorum |
 //! | it has all nodes of a *record*, they all hold that record, and the copies that may have worked since are no majority | the others could not begin without one of them, whose record would show that |
-//! | no copy is absent | there is nobody to wait for |
+//! | no copy is absent | there is no node to wait for |
 //! | quorum is forced, [`PREFER_AVAILABILITY`] exists, or the admin [says so](super::Committer::stop_waiting) | the admin has decided |
-//! | a legacy daemon is a member | it keeps no records, so it would go on anyway, and all must decide alike |
+//! | a legacy daemon is a member | it keeps no records, so it would continue anyway, and all must decide alike |
 //!
-//! A record names the members of the last session that could go on. It is stored in the ledger. Any other copy may have
+//! A record names the members of the last session that could continue. It is stored in the ledger. Any other copy may have
 //! worked since, with two exceptions. Both need [level 3](crate::wire::level) on all members.
 //!
 //! | a copy has not worked if | because |
@@ -58,7 +58,7 @@ pub(super) struct UpToDate {
     lost_after: Option<u64>,
     /// The state of the database that ends the last record which left a member out.
     record_ends: Sequence,
-    /// The absent nodes without which the members cannot go on, and whether this one acts as without quorum by now.
+    /// The absent nodes without which the members cannot continue, and whether this one acts as without quorum by now.
     missing: Vec<u32>,
     is_waiting: bool,
     /// Whether this session needs nothing more, until quorum changes.
@@ -109,7 +109,7 @@ impl UpToDate {
         if !quorum.is_quorate {
             self.handle_break(own);
         }
-        // The first report of a connection is no news.
+        // The first report of a connection is not a change.
         if !self.reported.ring.is_empty() {
             self.tally = None;
         }
@@ -136,7 +136,7 @@ impl UpToDate {
         if self.lost_after == Some(own.participant.nonce()) {
             evidence.handle_break();
         }
-        // The others may go on before the leader's tree has arrived here.
+        // The others may continue before the leader's tree has arrived here.
         self.is_up_to_date &= evidence.has_leading_tree;
         (self.evidence, self.is_settled) = (evidence, false);
     }
@@ -209,12 +209,12 @@ impl UpToDate {
         }
         // A tally is of no use after a power cut.
         let lasting = |it: &Record| (it.companions.clone(), it.majority);
-        let is_news = record.as_ref().map(lasting) != recorded.map(lasting);
+        let has_changed = record.as_ref().map(lasting) != recorded.map(lasting);
         Some(RecordChange {
             record,
             adds_member,
             // Otherwise the sync with which the session begins covers it.
-            needs_sync: adds_member || is_news && own.is_active() && is_minority,
+            needs_sync: adds_member || has_changed && own.is_active() && is_minority,
         })
     }
 
@@ -245,7 +245,7 @@ impl UpToDate {
         if self.is_waiting { &self.missing } else { &[] }
     }
 
-    /// The absent copies, unless the members may go on without them.
+    /// The absent copies, unless the members may continue without them.
     fn missing_copies(&self, own: &LocalMember, session: &Session) -> Vec<u32> {
         let evidence = &self.evidence;
         if session.kind != Kind::Minority

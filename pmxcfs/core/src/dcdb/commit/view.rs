@@ -1,4 +1,4 @@
-//! Which tree readers see: the working tree as far as it is committed.
+//! The tree that readers see: the working tree as far as it is committed.
 //!
 //! A member that takes the leader's tree and has changes to merge withholds that tree until they have arrived. Its
 //! readers wait if it has write bits, and otherwise keep the old tree.
@@ -141,7 +141,7 @@ impl View {
         self.pending.retain(|it| place(&it.tree) <= place(tree));
     }
 
-    /// Takes what is pending up to a version: a replaced tree, or else all changes.
+    /// Takes the next publication up to a version: either one replaced tree, or all consecutive changes.
     fn take(&mut self, version: TreeVersion) -> Option<Publication> {
         let mut last = None;
         let mut changes = Vec::new();
@@ -284,7 +284,7 @@ impl View {
                 reload: true,
             });
         }
-        if !(disk.may_drop_record(member) || member.merge_queue().has_conf())
+        if !(disk.may_lose_record(member) || member.merge_queue().has_conf())
             && let Some(HeldConf { content, reload }) = self.held_conf.take()
         {
             out.push(Output::Conf(content, reload));

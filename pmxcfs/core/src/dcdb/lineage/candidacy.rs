@@ -30,7 +30,7 @@ use crate::{
 /// Trees with fewer entries may have nothing in common although they are of one cluster.
 const UNRELATED_MIN: usize = 4;
 
-/// What a member says about itself in every claim.
+/// The part of this member's claim that lasts from one election to the next.
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb) struct Candidacy {
     /// That of the last claim.
@@ -80,7 +80,7 @@ impl Candidacy {
         self.has_running_tree() && self.continuous_members.contains(&node)
     }
 
-    /// The outcome for a `session` that follows the last one without an election: this member's tree goes on.
+    /// The outcome for a `session` that follows the last one without an election: this member keeps its tree.
     pub(in crate::dcdb) fn succeed(
         &mut self,
         session: SessionId,
@@ -184,7 +184,7 @@ pub(in crate::dcdb) enum NoElection {
 }
 
 impl Election {
-    /// Reads what the members have said.
+    /// Decodes the members' claims, and the states of the legacy members.
     pub(in crate::dcdb) fn decode(openings: &[(MemberId, Opening)]) -> Result<Self, NoElection> {
         let (mut members, mut too_old) = (Vec::new(), TooOld::default());
         for (member, opening) in openings {
@@ -281,7 +281,7 @@ impl Election {
     }
 
     /// Whether the member `own` has lost its node's identity, and shares no entry with the leader. A tree that has grown
-    /// from an empty database on this node is no stray: its files are merged.
+    /// from an empty database on this node is not a stray: its files are merged.
     pub(in crate::dcdb) fn is_stray(&self, own: usize, tree: &Tree, leader: &MemdbIndex) -> bool {
         let has_entries = !is_blank(leader.version, leader.entries.len().saturating_sub(1));
         let was_blank = self.claim(own).is_some_and(|it| it.lineage.began_blank());

@@ -39,6 +39,7 @@ pub(super) struct Context {
     pub(super) condition: Condition,
 }
 
+/// This node's tree, its lineage and its session. The state machine calls it through a [`Call`].
 #[derive(Clone, Debug)]
 pub(super) struct Participant {
     replica: Replica,
@@ -349,7 +350,7 @@ impl Participant {
     }
 
     fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
-        // They were about the old tree.
+        // The reports were about the old tree.
         self.candidacy.reports = None;
         self.save_merge_queue();
         self.events.push_back(Event::Replaced {

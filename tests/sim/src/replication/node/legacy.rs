@@ -1,4 +1,4 @@
-//! A member that keeps to the old protocol, as a C daemon does: it makes no claims, stores a change
+//! A model of a legacy member, such as the C daemon: it makes no claims, stores a change
 //! when it is delivered, and answers at once.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use pmxcfs::{
 use super::{Daemon, Engine, Env, Membership};
 use crate::replication::net::Group;
 
-/// The state of such a member.
+/// The state of a legacy member.
 #[derive(Debug)]
 pub(super) struct Legacy {
     pub(super) dfsm: Replicated<Replica>,

@@ -1,4 +1,5 @@
-//! The callers of this node: their changes are parked, sent, delivered, and answered when confirmed.
+//! The calls that wait on this node. A change is *parked* until it can be sent, then sent, delivered, and answered once it
+//! is confirmed.
 //!
 //! If another member may have applied a change, its caller gets `EBUSY` (outcome unknown), whatever went wrong here.
 //!
@@ -43,16 +44,16 @@ pub(super) enum Who {
     Daemon,
 }
 
-/// Whether other members may have applied a change without this node.
+/// The state of the attempts to send a change: whether other members may have applied it without this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Attempt {
     /// No other member can have applied it: no synchronization has begun while it was under way.
-    Known,
+    NotApplied,
     /// One synchronization has begun. No other member can have applied it, unless a second one follows.
     Interrupted,
     /// Other members may have applied it: one has missed the first synchronization, or a legacy member has finished
     /// that synchronization, before this node was cut off.
-    Unknown,
+    MaybeApplied,
 }
 
 #[derive(Clone, Debug)]
@@ -63,7 +64,7 @@ pub(super) struct Proposal {
     /// Generation of the tree in which the caller saw the file, if the change depends on that.
     generation: Option<u64>,
     deadline: Instant,
-    fate: Fate,
+    attempt: Attempt,
 }
 
 impl Proposal {
@@ -74,13 +75,13 @@ impl Proposal {
             mark,
             generation: None,
             deadline: now + PROPOSE_LIMIT,
-            fate: Fate::Known,
+            attempt: Attempt::NotApplied,
         }
     }
 
     /// The error for a change that this node will not apply.
     fn failure(&self, error: ProposeError) -> ProposeError {
-        if self.fate == Fate::Unknown {
+        if self.attempt == Attempt::MaybeApplied {
             ProposeError::Busy
         } else {
             error
@@ -103,8 +104,8 @@ struct Awaiting {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Callers {
     parked: VecDeque<Proposal>,
-    /// The changes that were sent and have not come back, by sequence number, with the time of sending. An overloaded
-    /// Corosync drops messages that it has accepted. It does keep their order, so when a message comes back, all
+    /// The changes that were sent and not yet delivered, by sequence number, with the time of sending. An overloaded
+    /// Corosync drops messages that it has accepted. It does keep their order, so when a message is delivered, all
     /// earlier ones that are still here are lost.
     sent: BTreeMap<u64, (Proposal, Instant)>,
     /// The changes that were applied here and wait to be confirmed, oldest first.
@@ -112,13 +113,13 @@ pub(super) struct Callers {
     syncing: Vec<Awaiting>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
-    /// From when on the other members have synced all changes that were answered here.
+    /// The time by which the other members will have synced all changes that were answered here.
     synced_at: Option<Instant>,
     /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
-    /// this process after a pause. No call times out while that goes on.
-    moved_at: Option<Instant>,
+    /// this process after a pause. No call times out while that continues.
+    progress_at: Option<Instant>,
     /// How often that has happened.
-    moves: u64,
+    progress_count: u64,
     /// Whether an answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
     /// Whether the changes in `sent` wait for this member to return from an exclusion.
@@ -171,21 +172,21 @@ impl Callers {
         self.may_be_unsynced = self.synced_at.is_some_and(|at| now < at);
     }
 
-    pub(super) fn moved(&mut self, now: Instant) {
-        self.moved_at = Some(now);
-        self.moves += 1;
+    pub(super) fn note_progress(&mut self, now: Instant) {
+        self.progress_at = Some(now);
+        self.progress_count += 1;
     }
 
-    pub(super) fn moves(&self) -> u64 {
-        self.moves
+    pub(super) fn progress_count(&self) -> u64 {
+        self.progress_count
     }
 
     /// When something slow last made progress.
-    pub(super) fn moved_at(&self) -> Option<Instant> {
-        self.moved_at
+    pub(super) fn progress_at(&self) -> Option<Instant> {
+        self.progress_at
     }
 
-    /// What readers have seen here is in the tree only from this version on, so `fsync` must cover that.
+    /// Makes each waiting `fsync` cover this version, the first that has everything that readers have seen here.
     pub(super) fn sync_at_least(&mut self, version: TreeVersion) {
         for caller in &mut self.syncing {
             caller.version = caller.version.max(version);
@@ -198,9 +199,9 @@ impl Callers {
             return;
         }
         for (proposal, _) in self.sent.values_mut() {
-            proposal.fate = match proposal.fate {
-                Fate::Known => Fate::Interrupted,
-                Fate::Interrupted | Fate::Unknown => Fate::Unknown,
+            proposal.attempt = match proposal.attempt {
+                Attempt::NotApplied => Attempt::Interrupted,
+                Attempt::Interrupted | Attempt::MaybeApplied => Attempt::MaybeApplied,
             };
         }
     }
@@ -208,15 +209,15 @@ impl Callers {
     /// A majority has stored a new term on a tree without the parked changes. So no earlier attempt can take effect.
     pub(super) fn forget_attempts(&mut self) {
         for proposal in &mut self.parked {
-            proposal.fate = Fate::Known;
+            proposal.attempt = Attempt::NotApplied;
         }
     }
 
     /// This member leaves during a synchronization. The others may still apply its sent changes, so
-    /// their fate is unknown.
-    pub(super) fn leave_round(&mut self) {
+    /// their outcome is unknown.
+    pub(super) fn leave_synchronization(&mut self) {
         for (proposal, _) in self.sent.values_mut() {
-            proposal.fate = Fate::Unknown;
+            proposal.attempt = Attempt::MaybeApplied;
         }
     }
 
@@ -225,7 +226,7 @@ impl Callers {
     pub(super) fn await_return(&mut self) {
         self.awaits_return = true;
         for (proposal, _) in self.sent.values_mut() {
-            proposal.fate = Fate::Known;
+            proposal.attempt = Attempt::NotApplied;
         }
     }
 
@@ -332,7 +333,7 @@ impl Callers {
         self.abort_sent(out);
     }
 
-    /// Answers the changes that have not come back with "outcome unknown".
+    /// Answers the changes that were sent and not delivered with "outcome unknown".
     pub(super) fn abort_sent(&mut self, out: &mut Outputs) {
         self.awaits_return = false;
         for (proposal, _) in std::mem::take(&mut self.sent).into_values() {
@@ -350,7 +351,7 @@ impl Callers {
     /// Decides what becomes of the waiting callers when the leader's tree, at `version`, replaces this member's. They
     /// keep waiting if the new tree continues the old one, and so has their changes. For an `fsync` it is enough
     /// that the new tree `lacks_nothing` that readers saw here.
-    pub(super) fn outlast_tree(
+    pub(super) fn handle_replaced_tree(
         &mut self,
         version: TreeVersion,
         is_continued: bool,
@@ -446,21 +447,21 @@ impl Callers {
     pub(super) fn expire(&mut self, now: Instant, out: &mut Outputs) {
         let mut expired = Vec::new();
         // On a slow link, a call keeps waiting as long as earlier calls or a transfer make progress.
-        let arrived_at = self.moved_at;
-        let moved_at = arrived_at.max(self.answered_at);
-        let mut waits = |who, deadline: Instant, moved_at: Option<Instant>| {
-            let waits = now < deadline || moved_at.is_some_and(|at| now < at + PROPOSE_LIMIT);
+        let arrived_at = self.progress_at;
+        let progress_at = arrived_at.max(self.answered_at);
+        let mut waits = |who, deadline: Instant, progress_at: Option<Instant>| {
+            let waits = now < deadline || progress_at.is_some_and(|at| now < at + PROPOSE_LIMIT);
             expired.extend((!waits).then_some(who));
             waits
         };
         self.sent
-            .retain(|_, (sent, _)| waits(sent.who, sent.deadline, moved_at));
+            .retain(|_, (sent, _)| waits(sent.who, sent.deadline, progress_at));
         self.delivered
-            .retain(|caller| waits(caller.who, caller.deadline, moved_at));
+            .retain(|caller| waits(caller.who, caller.deadline, progress_at));
         self.syncing
             .retain(|caller| waits(caller.who, caller.deadline, arrived_at));
         self.parked
-            .retain(|parked| waits(parked.who, parked.deadline, moved_at));
+            .retain(|parked| waits(parked.who, parked.deadline, progress_at));
         for who in expired {
             self.reply(who, Err(ProposeError::Busy), out);
         }

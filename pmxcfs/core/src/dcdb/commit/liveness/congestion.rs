@@ -1,7 +1,7 @@
-//! When most members are late, the ring or their machines are slow, and nobody is blamed.
+//! Congestion: when most members are late, the ring or their machines are slow, so no single member counts as late.
 //!
 //! Probes, roll calls and polls would only make them later. So a member sends none while many answers are arriving.
-//! The members that answer last are no sicker than the others, so they get twice the time that most have needed. In a
+//! The members that answer last are as healthy as the others, so they get twice the time that most have needed. In a
 //! healthy group that is a few milliseconds, and a member that hangs is found as soon as ever.
 //!
 //! # Large groups
@@ -119,7 +119,7 @@ fn longest_wait(facts: Facts<'_>) -> Option<(Wait, usize)> {
 mod tests {
     use super::*;
 
-    /// For how many milliseconds after the last of these times nobody of 20 members is blamed. Each time comes with the
+    /// For how many milliseconds after the last of these times none of 20 members counts as late. Each time comes with the
     /// number of answers that are outstanding then.
     fn allowance(answers: &[(u64, usize)]) -> u128 {
         let (mut congestion, start) = (Congestion::default(), corosync_os::clock::now());

@@ -5,7 +5,7 @@
 //! finds them in its queue and applies them before any of its own, and nothing is granted twice. Once a majority
 //! has caught up, the session is *restored*: it takes the next term, which makes the changes ordinary ones.
 //!
-//! A legacy member merges nothing, so next to one, the session *falls back* instead: the members go on as they would if
+//! A legacy member merges nothing, so next to one, the session *falls back* instead: the members continue as they would if
 //! the silent one were off, and count on the copies of the legacy members. That session is restored in the same way.
 //!
 //! Neither step needs a synchronization, for which the silent member would have to answer. Each is one note, and
@@ -86,7 +86,7 @@ impl Degraded {
 /// Asks for a session with fewer copies, if this one needs those of the members that are `given_up`. That is not allowed
 /// before the leader's last update is delivered: a silent member would find changes in its queue without the tree on
 /// which they build.
-pub(super) fn go_on_without(
+pub(super) fn degrade_if_needed(
     given_up: &[MemberId],
     own: &LocalMember,
     roster: &Roster,

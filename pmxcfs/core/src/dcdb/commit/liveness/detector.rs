@@ -1,9 +1,9 @@
-//! Finds the members that hold this one up, and decides when to continue without them.
+//! The failure detector: finds the members that delay this one, and decides when to continue without them.
 //!
 //! While this member waits, it sends one probe after another through the ring. Time counts against
 //! another member only between two probes that have come back. So a ring that is slow or fails over, or
-//! a pause of this process, is blamed on nobody. While one member is late, the probes are roll calls, which
-//! the others answer. That tells a slow member from a silent one, and lets the waits for several overlap.
+//! a pause of this process, counts against no member. While one member is late, the probes are roll calls, which
+//! the others answer. That distinguishes a slow member from a silent one, and lets the waits for several overlap.
 //!
 //! | when a member | then |
 //! |---|---|
@@ -105,7 +105,7 @@ pub(in crate::dcdb::commit) struct FailureDetector {
     /// When the first probe of this wait is due, and the next one.
     first_probe: Option<Instant>,
     next_probe: Option<Instant>,
-    /// When the last probe came back; `None` if the time since then counts against nobody.
+    /// When the last probe came back; `None` if the time since then counts against no member.
     last_return: Option<Instant>,
     /// Whether the next probe follows at once.
     is_urgent: bool,
@@ -115,7 +115,7 @@ pub(in crate::dcdb::commit) struct FailureDetector {
     congestion: Congestion,
 }
 
-/// When to probe, and whom to call.
+/// Probes: when to send one, and which members must answer it.
 impl FailureDetector {
     pub(crate) fn next_probe(&self) -> Option<Instant> {
         self.next_probe
@@ -126,7 +126,7 @@ impl FailureDetector {
         self.congestion.until()
     }
 
-    /// Notes how the answers arrive for which this member waits. While many are arriving, nobody is late.
+    /// Notes how the answers arrive for which this member waits. While many are arriving, no member counts as late.
     pub(crate) fn note_answers(&mut self, now: Instant, facts: Facts<'_>) {
         if self.congestion.update(now, facts) {
             self.last_return = None;
@@ -161,7 +161,7 @@ impl FailureDetector {
                 self.first_probe = Some(first).max(calm);
                 let mut next = self.next_probe.unwrap_or(first);
                 if self.last_return.is_none() && revoking.is_none() {
-                    // The watch has not begun, and the wait for which it was planned may be over.
+                    // Probing has not begun, and the wait for which it was planned may be over.
                     next = next.max(first);
                 }
                 let next = calm.map_or(next, |at| next.max(at + limits.spacing));
@@ -174,7 +174,7 @@ impl FailureDetector {
         }
     }
 
-    /// Has the next probe sent without the usual wait.
+    /// Makes the next probe due at once.
     pub(crate) fn hurry(&mut self) {
         self.is_urgent = true;
     }
@@ -254,7 +254,7 @@ impl FailureDetector {
     }
 }
 
-/// For how long each member has held this one up.
+/// Measurements: for how long each member has delayed this one.
 impl FailureDetector {
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         if let Some(suspect) = self.suspects.get_mut(&from) {
@@ -276,7 +276,7 @@ impl FailureDetector {
     }
 
     /// A probe has come back after `round_trip`. Counts the time since the last one against each member that owes
-    /// something, and returns that time; `None` if this member waits for nobody.
+    /// something, and returns that time; `None` if this member waits for no member.
     pub(crate) fn measure(
         &mut self,
         now: Instant,
@@ -335,7 +335,7 @@ impl FailureDetector {
         silences.filter(|(_, time)| *time >= SILENCE)
     }
 
-    /// The nodes that have held this member up for [`SILENCE`] or longer, whatever they owe.
+    /// The nodes that have delayed this member for [`SILENCE`] or longer, whatever they owe.
     pub(super) fn overdue_nodes(&self) -> impl Iterator<Item = u32> {
         let overdue = self.owing().filter(|(_, due, suspect)| match due {
             Due::Answer => suspect.silent >= SILENCE,
@@ -351,10 +351,10 @@ impl FailureDetector {
         awaited.map(|(member, ..)| member.node)
     }
 
-    /// Whether the synchronization will end by itself, however long that takes. It may be stuck instead if a member
+    /// Whether the synchronization will end without intervention, however long that takes. It may be stuck instead if a member
     /// runs a legacy daemon, which can miss its start, or if a member answers roll calls and still does not take its
     /// step.
-    pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
+    pub(crate) fn is_progressing(&self, facts: Facts<'_>) -> bool {
         let is_stuck = |(member, due, suspect): (MemberId, Due, &Suspect)| {
             // A legacy daemon answers no roll call, so its silence does not show that it hangs.
             let hangs = suspect.silent * u32::from(facts.roster.has_said_hello(member));
@@ -392,7 +392,7 @@ impl FailureDetector {
             group.send_control(Control::Exclude { member, among });
         }
         if !given_up.is_empty() {
-            degraded::go_on_without(&given_up, facts.member, facts.roster, group);
+            degraded::degrade_if_needed(&given_up, facts.member, facts.roster, group);
         }
     }
 }

@@ -216,7 +216,7 @@ impl OwnLease {
         self.sent
     }
 
-    /// Another member has called the roll. If this one has only just sent a probe, that is its answer.
+    /// Another member has sent a roll call. If this one has only just sent a probe, that is its answer.
     pub(crate) fn answer_roll_call(&mut self, now: Instant, own: &LocalMember) {
         let recent = own.limits().spacing / 2;
         self.owes_answer |= self.sent_at.is_none_or(|at| now >= at + recent);

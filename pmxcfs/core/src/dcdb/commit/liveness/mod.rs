@@ -1,4 +1,4 @@
-//! Which members keep up, and what this one does about those that do not.
+//! Liveness: which members keep up, and what this one does about those that do not.
 //!
 //! Each part has its own state and rules. [`Liveness`] holds them, and passes on the inputs that concern several.
 //!

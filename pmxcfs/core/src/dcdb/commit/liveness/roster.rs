@@ -1,4 +1,4 @@
-//! Which members take part, what is known of each, and for which of them callers wait.
+//! The roster: which members take part, what is known of each, and for which of them callers wait.
 //!
 //! A member that holds a *read lease* answers readers without asking the others, so callers wait until it shows their
 //! changes. A lease ends in two ordered steps. `Revoke` asks the holder to give it up. `Expire` lets callers stop
@@ -292,7 +292,7 @@ impl Roster {
         };
     }
 
-    /// A member whose disk counts in a majority's session has that majority's past.
+    /// A member whose disk counts in a majority's session has that majority's history.
     pub(crate) fn note_counted(&mut self, own: &LocalMember) {
         if let Some(session) = own.session().filter(|it| !it.kind.is_offline()) {
             let is_counted = |node: &u32| {

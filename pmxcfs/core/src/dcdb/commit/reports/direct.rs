@@ -44,7 +44,7 @@ use crate::{
 /// The pause after a fallback halves after so many changes without one.
 const HALVED_AFTER: u32 = 64;
 
-/// What another member waits for.
+/// Another member that has made a change, and the reports that it waits for.
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
     /// The version of the writer's last change, and the version that it wants to be durable.
@@ -76,8 +76,8 @@ struct Exchange {
     paths: Option<Paths>,
     /// When this member has sent its contact, until that has returned.
     announced_at: Option<Instant>,
-    /// When the first and the last message has arrived that brings the paths closer.
-    nearing: Option<(Instant, Instant)>,
+    /// When the first and the last message has arrived that shows progress in finding the paths.
+    path_progress: Option<(Instant, Instant)>,
     writers: BTreeMap<MemberId, Writer>,
     /// Those of them that may still wait for a report.
     waiting: BTreeSet<MemberId>,
@@ -101,7 +101,7 @@ pub(super) struct Direct {
     /// This member's endpoints, and the secret from which each session's secret is derived.
     own: Option<Contact>,
     exchange: Exchange,
-    /// The paths that have worked in the last session.
+    /// The paths that worked in the last session.
     found: Found,
     pause: Duration,
     paused_until: Option<Instant>,
@@ -225,7 +225,7 @@ impl Reports {
                 paths.add(now, from, &contact);
             }
             if exchange.contacts.insert(from, contact).is_none() {
-                self.near_paths(now);
+                self.note_path_progress(now);
             }
         }
     }
@@ -273,8 +273,12 @@ impl Reports {
     }
 
     /// A contact has arrived, or an update for a member that will then send its own.
-    pub(crate) fn near_paths(&mut self, now: Instant) {
-        self.direct.exchange.nearing.get_or_insert((now, now)).1 = now;
+    pub(crate) fn note_path_progress(&mut self, now: Instant) {
+        self.direct
+            .exchange
+            .path_progress
+            .get_or_insert((now, now))
+            .1 = now;
     }
 
     /// Whether changes wait for the paths of a new session. In a large group, that is quicker than notes in the ring.
@@ -299,7 +303,7 @@ impl Reports {
         };
         facts.member.limits().is_large
             && exchange.paths.as_ref().is_some_and(is_incomplete)
-            && exchange.nearing.is_some_and(|it| now < wait_ends(it))
+            && exchange.path_progress.is_some_and(|it| now < wait_ends(it))
     }
 
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
@@ -531,7 +535,7 @@ impl Reports {
     /// Another member has polled. If a change of this member has waited so long that it can be the reason, a path may
     /// have failed. The own timer does not show that if it allows for a longer round trip than the timers of the
     /// others, since their polls then end each wait.
-    pub(crate) fn doubt_paths(&mut self, now: Instant, facts: Facts<'_>) {
+    pub(crate) fn recheck_paths(&mut self, now: Instant, facts: Facts<'_>) {
         let Some(late) = self.change_late(facts) else {
             return;
         };

@@ -1,4 +1,4 @@
-//! What this member tells the others about its progress, and when it asks for theirs.
+//! Progress reports: what this member sends to the others, and when it asks for theirs.
 //!
 //! | module | decides |
 //! |---|---|

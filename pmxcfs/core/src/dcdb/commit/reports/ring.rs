@@ -1,4 +1,4 @@
-//! What this member tells the others about its progress, through the ring.
+//! Progress reports through the ring.
 //!
 //! Notes are cumulative, and sent only if a member needs them and does not get [direct](super::direct)
 //! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `shown` in one

@@ -111,7 +111,7 @@ fn early_poll_of_another_member_starts_no_search() {
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     c.mkdir(1, "a").run(Duration::from_millis(140));
     let (now, core) = (c.now.at, &mut c.node(1).core);
-    core.reports.doubt_paths(now, report_facts!(core));
+    core.reports.recheck_paths(now, report_facts!(core));
     c.expect(1, "55: n1 done");
     assert_eq!(c.sent(), (0, 0));
 }

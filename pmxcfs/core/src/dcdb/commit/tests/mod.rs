@@ -82,7 +82,7 @@ struct Node {
     held: Vec<Output>,
     was_writable: bool,
     /// The message with which it has announced its return.
-    farewell: Option<Bytes>,
+    last_message: Option<Bytes>,
     shown: Option<Box<Publication>>,
     /// The rows that its jobs have put into the ledger, oldest first.
     rows: Vec<LedgerRow>,
@@ -131,7 +131,7 @@ impl Node {
             has_older_level: false,
             held: Vec::new(),
             was_writable: false,
-            farewell: None,
+            last_message: None,
             shown: None,
             rows: Vec::new(),
         }
@@ -181,7 +181,7 @@ impl Node {
                 }
                 (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
                 (Output::Leave(last), _) => {
-                    self.farewell = last.filter(|_| core.member.readiness.refusal().is_none());
+                    self.last_message = last.filter(|_| core.member.readiness.refusal().is_none());
                     note("leaves");
                 }
                 (Output::Synchronized, _) => note("session"),
@@ -436,7 +436,7 @@ impl Cluster {
                 node.held.extend(outputs);
             }
             has_moved |= node.serve(now, events);
-            sent.extend(node.farewell.take().map(|last| (member(node.id), last)));
+            sent.extend(node.last_message.take().map(|last| (member(node.id), last)));
             if node.core.wants_join(now) {
                 node.core.handle_join(now, true);
                 has_moved = true;

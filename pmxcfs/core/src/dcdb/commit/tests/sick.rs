@@ -319,7 +319,7 @@ fn nothing_overtakes_the_updates_of_a_legacy_member() {
             legacy.handle_message(now.steady, from, &message);
         }
         if is_refusing {
-            core.send_aside(
+            core.send_unawaited(
                 now,
                 &FuseMessage::UnlockRequest {
                     checksum: Default::default(),

@@ -603,7 +603,7 @@ fn call_waits_for_as_long_as_the_updates_arrive() {
         assert_none_of(&c.wait(30), &["EBUSY"]);
         // The messaging daemon has taken one of them.
         let (now, core) = (c.now.at, &mut c.node(1).core);
-        core.callers.moved(now);
+        core.callers.note_progress(now);
         core.group.end_busy_updates();
     }
     c.refuses_updates = false;
