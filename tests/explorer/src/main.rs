@@ -39,6 +39,9 @@ struct Arguments {
     /// Put a cluster of so many nodes under load instead, and count its messages during and after each burst
     #[arg(long, value_name = "NODES", value_parser = clap::value_parser!(u8).range(3..))]
     load: Option<u8>,
+    /// Only this burst of the load
+    #[arg(long, requires = "load")]
+    burst: Option<Burst>,
     /// First seed of the scripts or walks, or that of the load
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -142,12 +145,10 @@ fn walks(
     Ok(findings == 0)
 }
 
-fn load(nodes: usize, seed: u64) {
+fn load(nodes: usize, only: Option<Burst>, seed: u64) {
     let mut load = Load::new(nodes, seed);
-    for burst in [None]
-        .into_iter()
-        .chain(Burst::value_variants().iter().copied().map(Some))
-    {
+    let bursts = only.map_or(Burst::value_variants().to_vec(), |it| vec![it]);
+    for burst in [None].into_iter().chain(bursts.into_iter().map(Some)) {
         let name = burst.map_or("Start".into(), |it| format!("{it:?}"));
         println!("{name}, 15 s: {}", load.run(burst, 15));
         println!("    next 15 s: {}", load.run(None, 15));
@@ -158,7 +159,7 @@ fn load(nodes: usize, seed: u64) {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(nodes) = arguments.load {
-        load(nodes.into(), arguments.seed);
+        load(nodes.into(), arguments.burst, arguments.seed);
         return ExitCode::SUCCESS;
     }
     let shapes = match &arguments.clusters[..] {
