@@ -39,8 +39,6 @@ impl Kernel for Notified {
     }
 }
 
-const THREAD: u32 = 7;
-
 fn name_lasts(fs: &Fs, name: &str) -> bool {
     fs.lookup_name(ROOT_INO, name.as_bytes(), THREAD)
         .unwrap()

@@ -98,12 +98,15 @@ fn open(fs: &Fs, name: &str, flags: i32) -> Opened {
     fs.open(ino, request(flags)).unwrap()
 }
 
-/// Looks up a name as the FUSE adapter does, with every contested file open in a reader.
+/// A caller in the daemon's PID namespace. Those outside it have the ID 0.
+const THREAD: u32 = 7;
+
+/// Looks up a name as the FUSE adapter does. No file is mounted, locked or watched.
 fn lookup(fs: &Fs, dir: u64, name: &str) -> Option<Attr> {
     loop {
-        match fs.lookup_name(dir, name.as_bytes(), 0) {
+        match fs.lookup_name(dir, name.as_bytes(), THREAD) {
             Ok(found) => return found.map(|(attr, _)| attr),
-            Err(Halt::Contested(ino)) => fs.decide(ino, |_| true),
+            Err(Halt::Contested(ino)) => fs.decide(ino, |_| false),
             Err(Halt::Pages(ino)) => fs.drop_pages(ino),
             Err(halt) => panic!("{name}: {halt:?}"),
         }
