@@ -94,7 +94,7 @@ export function deploysView(service) {
 /** @param {Entry} entry */
 function cells({ number, deploy, result, is_present, is_stored }) {
   const notes = [
-    is_present && 'Present',
+    is_present && 'Current',
     deploy.restores && `Returns to ${deploy.restores}`,
     !is_stored && 'No longer stored',
   ];

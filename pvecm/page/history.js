@@ -54,7 +54,7 @@ export function historyView(names) {
   };
   /** @param {Change} change */
   const restore = async ({ path, version, seen }) => {
-    const text = `${path} gets the content of version ${version} on all nodes. The present content stays in the history.`;
+    const text = `${path} gets the content of version ${version} on all nodes. The current content stays in the history.`;
     const wanted = { path, version: version ?? '', seen: String(seen) };
     const preview = await get('/pvecm/restore', wanted);
     if (!(await ask('Restore this version?', 'Restore', element('p', {}, text)))) return;

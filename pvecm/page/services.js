@@ -1,4 +1,4 @@
-// The shared services: which node has the present files, and why the others do not.
+// The shared services: which node has the current files, and why the others do not.
 
 import { get } from './api.js';
 import { badge, element, message, sentence, table } from './element.js';
@@ -106,6 +106,6 @@ function row({ node, state, has_present_files, detail, copy, has_check }) {
   const mark = badge(BADGES[state] ?? { level: 'unknown', text: state });
   const note = detail ? sentence(detail) : '';
   if (state === 'not-shared') return [[node], [mark], [], [], [note]];
-  const files = has_present_files ? 'Present' : 'Earlier';
+  const files = has_present_files ? 'Latest' : 'Earlier';
   return [[node], [mark], [files], [copy ?? 'None'], [note || (has_check ? '' : 'No check')]];
 }

@@ -41,7 +41,7 @@ pub struct Report {
     pub refused: Option<String>,
     /// Why this node accepts no changes.
     pub read_only: Option<String>,
-    /// The nodes that may have changes which this one has missed. It is read-only until it meets them.
+    /// The nodes that may have changes which this one has missed. It is read-only until it has synchronized with them.
     pub waits_for: Vec<String>,
     /// Why changes are confirmed in the ring instead of directly.
     pub ring_only: Option<String>,

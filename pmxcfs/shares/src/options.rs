@@ -150,7 +150,7 @@ pub enum DeploysAction {
 /// What to do with a rollout.
 #[derive(Clone, Debug)]
 pub enum SharesAction {
-    /// Wait until the present files have reached the service on all nodes that are online.
+    /// Wait until the current files have reached the service on all nodes that are online.
     Wait {
         /// The name of the shared directory.
         name: String,
@@ -165,7 +165,7 @@ pub enum SharesAction {
     Retry {
         /// The name of the shared directory.
         name: String,
-        /// Whether the present files are meant, even if there are none, or if they close SSH.
+        /// Whether the current files are meant, even if there are none, or if they close SSH.
         force: bool,
         /// Where the tree is mounted.
         mountpoint: PathBuf,

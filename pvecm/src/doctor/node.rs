@@ -24,7 +24,7 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
         Mount::Writable => check.ok("mounted, writable"),
         Mount::ReadOnly if !facts.replication.waits_for.is_empty() => check.fail(
             format!(
-                "mounted, but read-only until this node meets {}",
+                "mounted, but read-only until this node has synchronized with {}",
                 facts.replication.waits_for.join(", ")
             ),
             facts
@@ -276,7 +276,7 @@ pub(super) fn journal(facts: &Facts) -> Vec<Finding> {
             ),
             if journal.is_stale {
                 "'pvecm undo' restores the state before it, over all changes since ('pvecm undo \
-                 --dry-run' shows which); 'pvecm undo --forget' keeps the present state"
+                 --dry-run' shows which); 'pvecm undo --forget' keeps the current state"
             } else {
                 "run it again, or roll it back with 'pvecm undo' (copies are in \
                  /var/lib/pve-cluster/pvecm-undo)"

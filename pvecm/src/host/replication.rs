@@ -47,7 +47,7 @@ pub(crate) struct Replication {
     pub(crate) refused: Option<String>,
     /// Why this node accepts no changes.
     pub(crate) read_only: Option<String>,
-    /// The nodes that may have changes which this one has missed. It is read-only until it meets them.
+    /// The nodes that may have changes which this one has missed. It is read-only until it has synchronized with them.
     pub(crate) waits_for: Vec<String>,
     /// Why changes are confirmed in the ring instead of directly.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -68,7 +68,7 @@ impl Node {
         started.unwrap()
     }
 
-    /// Waits until the node is blocked, or has the present files. Returns what `pmxcfs shares` says then.
+    /// Waits until the node is blocked, or has the current files. Returns what `pmxcfs shares` says then.
     fn settled(&self) -> String {
         await_ok(SYNC_DEADLINE, "the end of the turn", || {
             let view = self.sh("pmxcfs shares");
@@ -152,7 +152,7 @@ fn status_lacks_the_output_of_a_probe() {
     systemd.set_read_timeout(Some(SYNC_DEADLINE)).unwrap();
     let watch = node.watch();
     assert_contains(&node.settled(), "current");
-    await_log(SYNC_DEADLINE, &watch, "runs with the present files");
+    await_log(SYNC_DEADLINE, &watch, "runs with the current files");
     // As after a turn that could not go back at once.
     node.sh("echo password=hunter2 >/run/broken; mkdir /var/lib/pmxcfs-shares/app/trial");
     let mut status = [0; 4096];

@@ -199,7 +199,7 @@ fn shortfall(
     }
 }
 
-/// The tree as it was in an earlier version. A path whose state then is unknown keeps its present state.
+/// The tree as it was in an earlier version. A path whose state then is unknown keeps its current state.
 #[derive(Default)]
 struct Then<'a> {
     files: Files,

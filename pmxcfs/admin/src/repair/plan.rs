@@ -97,7 +97,7 @@ fn take_rows(stored: &StoredRows) -> Work {
     let version = work.root.version;
     if root.is_none_or(|row| row.version != version) {
         work.record_for_all(format!(
-            "the version row was missing or behind: version {version} worked out from the entries"
+            "the version row was missing or behind: version {version} was derived from the entries"
         ));
     }
     let entries = || stored.rows.iter().filter(|row| row.inode != Inode::ROOT);

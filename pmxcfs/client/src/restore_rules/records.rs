@@ -94,7 +94,7 @@ fn member_directories(restore: &Restore<'_>) -> Result<BTreeSet<Vec<u8>>> {
     Ok(short.map(|name| join(b"nodes", name.as_bytes())).collect())
 }
 
-/// Whether a node's present files show that it is not the kind of host that has this one.
+/// Whether a node's current files show that it is not the kind of host that has this one.
 fn is_other_kind(restore: &Restore<'_>, path: &[u8]) -> Result<bool> {
     let (dir, name) = split(path);
     let signs: &[&[u8]] = match name {

@@ -325,7 +325,7 @@ fn check_unused(host: &Host, name: &str, before: &Before, source: &Source) -> Re
     Ok(())
 }
 
-/// Fails if the present files have failed on another node, or may have. If they have on this one, other options may
+/// Fails if the current files have failed on another node, or may have. If they have on this one, other options may
 /// help, so this returns the record of that turn.
 fn check_rollout(host: &Host, name: &str, before: &Before) -> Result<Option<Record>> {
     let (cluster, retry) = (
@@ -386,7 +386,7 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
     control_watch("start", name)
 }
 
-/// Returns the state of this node once it has the present files.
+/// Returns the state of this node once it has the current files.
 fn await_first_turn(host: &Host, name: &str) -> Result<State> {
     let cluster = &*host.cluster;
     let _waiting = waiting(&format!("the first turn of {name}"));
@@ -396,7 +396,7 @@ fn await_first_turn(host: &Host, name: &str) -> Result<State> {
         let watch = Unit::query(&watch_unit(name))?;
         ensure!(
             watch.state() == unit::State::Up,
-            "the watch has exited; {log} says why"
+            "the rollout service has exited; {log} says why"
         );
         let view = Snapshot::read(cluster, name).and_then(|snapshot| snapshot.view(cluster));
         // The watch outlasts a restart of the daemon, and so does this.

@@ -129,7 +129,7 @@ fn shared_view(cluster: &dyn Cluster, snapshot: &Snapshot, name: &str) -> Result
 fn wait(cluster: &dyn Cluster, name: &str, timeout: Duration) -> Result<(u8, ServiceView)> {
     let look = || {
         let view = shared_view(cluster, &Snapshot::read(cluster, name)?, name)?;
-        // Without quorum, this node may know neither the present files nor the other nodes.
+        // Without quorum, this node may know neither the current files nor the other nodes.
         let code = outcome(&view.nodes).filter(|_| cluster.check_writable().is_ok());
         anyhow::Ok((code, view))
     };

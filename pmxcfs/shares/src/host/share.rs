@@ -140,7 +140,7 @@ impl LocalShare {
         })
     }
 
-    /// Stages the present files. Also returns their digest.
+    /// Stages the current files. Also returns their digest.
     pub(crate) fn stage(&self, host: &Host, copy: &LocalCopy) -> Result<(Digest, Staged)> {
         let source = self.source(host)?;
         let files = source.load(&*host.cluster, &self.name)?;

@@ -77,7 +77,7 @@ impl Surveyor for AskingWatches {
                 }
             }
         }
-        let silence = Finding::Unknown("its watch does not answer".to_owned());
+        let silence = Finding::Unknown("its rollout service does not answer".to_owned());
         found.extend(
             missing
                 .iter()

@@ -65,7 +65,7 @@ impl History {
         }
     }
 
-    /// Whether the last entry is this deploy. To deploy the present files again makes no new one.
+    /// Whether the last entry is this deploy. To deploy the current files again makes no new one.
     fn ends_with(&self, pointer: &Pointer) -> bool {
         self.deploys.last().is_some_and(|last| {
             let is_standing = matches!(last.result, Outcome::Open | Outcome::Deployed);

@@ -203,7 +203,7 @@ fn unusable(path: &Path, why: &str) -> Error {
     )
 }
 
-/// The digest of the present files of a share.
+/// The digest of the current files of a share.
 pub(crate) fn digest(cluster: &dyn Cluster, name: &str) -> Result<Digest> {
     Source::find(cluster, name)?.digest(name)
 }

@@ -76,7 +76,7 @@ fn files_of(nodes: &Nodes) -> Files {
 pub(super) struct Seen(Vec<(World, String, Files)>);
 
 impl Seen {
-    /// Notes the present state.
+    /// Notes the current state.
     pub(super) fn is_new(&mut self, nodes: &Nodes) -> bool {
         let state = (
             nodes.world().clone(),

@@ -282,7 +282,7 @@ impl Agent {
         {
             self.schedule.begin_anew();
         }
-        // A service without a copy reads the present files when it starts.
+        // A service without a copy reads the current files when it starts.
         self.report.has_passed &= self.report.is_idle;
         let cluster = self.cluster();
         let is_writable = cluster.check_writable().is_ok();

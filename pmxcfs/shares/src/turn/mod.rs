@@ -251,7 +251,7 @@ impl Turn<'_> {
         for (part, read) in parts.iter().zip(read) {
             let name = &part.share.name;
             say(&match evidence {
-                Evidence::Probed => format!("{name} runs with the present files"),
+                Evidence::Probed => format!("{name} runs with the current files"),
                 Evidence::Reloaded => format!("{name} was reloaded"),
                 Evidence::Copied => format!("the copy of {name} was updated"),
             });

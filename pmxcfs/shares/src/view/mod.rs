@@ -22,7 +22,7 @@ use crate::{
 /// The exit code for a rollout that has stopped, or has left a node in need of an admin.
 pub(crate) const EXIT_STOPPED: u8 = 1;
 
-/// How a node stands with the present files of a service.
+/// How a node stands with the current files of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "&str")]
 pub(crate) enum State {
@@ -333,7 +333,7 @@ mod tests {
         *,
     };
 
-    /// Node n1 while the present files have the digest `new`.
+    /// Node n1 while the current files have the digest `new`.
     fn snapshot(presence: Presence, report: Option<(Reported, &str)>) -> Snapshot {
         let report = report.map(|(state, files)| Report {
             state,

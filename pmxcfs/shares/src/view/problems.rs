@@ -80,7 +80,7 @@ impl Snapshot {
                     node,
                     format!("The rollout of {service} is unfinished"),
                     format!("{node} has not finished its turn for {service}, so no other node takes those files"),
-                    format!("bring {node} and its watch back; if the files are right, {retry} continues without it"),
+                    format!("bring {node} and its rollout service back; if the files are right, {retry} continues without it"),
                 ));
             } else if let Some([title, what, remedy]) =
                 report.and_then(|it| self.trouble(cluster, node, it))

@@ -87,7 +87,7 @@ impl std::fmt::Display for Note {
             Self::Version { stored: None, used } => {
                 write!(
                     f,
-                    "the version row is missing; version {used} worked out from the entries"
+                    "the version row is missing; version {used} was derived from the entries"
                 )
             }
             Self::Version {

@@ -336,7 +336,7 @@ impl Refusal {
             None => restore.words("BACKUP"),
         };
         format!(
-            "To recover, stop the daemon and run one of these, which keep the present files:\n    {}\n    \
+            "To recover, stop the daemon and run one of these, which keep the current files:\n    {}\n    \
              {}\nTo start empty, move config.db, config.db-wal, config.db-shm and config.db-journal out \
              of {}; in a cluster the other nodes send their content",
             repair.as_str(),

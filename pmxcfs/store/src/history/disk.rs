@@ -319,7 +319,7 @@ impl Disk {
         }
     }
 
-    /// An edge that begins and ends in the present state.
+    /// An edge that begins and ends in the current state.
     fn edge_at_tip(&self, kind: EdgeKind) -> Option<Edge> {
         let recorder = self.recorder.as_ref()?;
         let version = recorder.tree.root().version;

@@ -298,7 +298,7 @@ impl Selector {
         known.or_insert_with(|| FileState::new(now))
     }
 
-    /// Whether this period lacks the present content of a file; `None` if that was left out.
+    /// Whether this period lacks the current content of a file; `None` if that was left out.
     fn lacks(&self, path: &[u8], entry: &TreeEntry) -> Option<bool> {
         let Some(known) = self.known.get(path) else {
             return Some(true);

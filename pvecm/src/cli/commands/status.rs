@@ -226,7 +226,8 @@ fn summarize(
     let own = health.nodes.iter().find(|it| it.id == state.node);
     if let Some(own) = own.filter(|it| state.quorate && !it.waits_for.is_empty()) {
         let names = own.waits_for.join(", ");
-        summary.quorum += &format!(", but /etc/pve is read-only until this node meets {names}");
+        summary.quorum +=
+            &format!(", but /etc/pve is read-only until this node has synchronized with {names}");
     }
     let awake = health.problems.iter().filter(|it| it.note.title == AWAKE);
     summary.possible.splice(..0, awake.map(with_remedy));

@@ -335,7 +335,9 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
         let names = daemon.waits_for.join(", ");
         (
             "Node read-only",
-            format!("{name} may have missed changes, and is read-only until it meets {names}"),
+            format!(
+                "{name} may have missed changes, and is read-only until it has synchronized with {names}"
+            ),
             "'pvecm status' on that node says what to do",
         )
     } else if let Some(why) = &daemon.read_only {
@@ -433,7 +435,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let sentence = match kind {
         Kind::Replication if title == MAY_BE_OUTDATED => {
             let names = seen.replication.waits_for.join(", ");
-            format!("{node} is read-only until it meets {names}")
+            format!("{node} is read-only until it has synchronized with {names}")
         }
         Kind::Replication if note.is_failure => format!("{node}: {}", title.to_lowercase()),
         Kind::Replication => format!("{cluster}: {}", title.to_lowercase()),

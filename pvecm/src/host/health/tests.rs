@@ -157,7 +157,10 @@ fn advice_for_a_node_that_waits_is_given_only_there() {
     other.waits_for = vec!["n3".to_owned()];
     other.read_only = Some("it waits; run 'pmxcfs stop-waiting' here".to_owned());
     let note = it.health().problems.remove(0).note;
-    assert!(note.what.ends_with("until it meets n3"), "{note:?}");
+    assert!(
+        note.what.ends_with("until it has synchronized with n3"),
+        "{note:?}"
+    );
     assert_eq!(note.remedy, "'pvecm status' on that node says what to do");
 }
 

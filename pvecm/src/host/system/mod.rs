@@ -272,8 +272,13 @@ mod tests {
             host.write(daemon_report::FILE, report);
             poll_for_writable(&host, &machine, Duration::ZERO, || found)
         };
-        let waits = r#"{"pid":7,"waits_for":["n1"],"read_only":"until it meets n1"}"#;
-        assert_error(&poll(waits, None).unwrap_err(), code::FAILED, "meets n1");
+        let waits =
+            r#"{"pid":7,"waits_for":["n1"],"read_only":"until it has synchronized with n1"}"#;
+        assert_error(
+            &poll(waits, None).unwrap_err(),
+            code::FAILED,
+            "synchronized with n1",
+        );
         assert_eq!(poll(waits, Some(())), Ok(Some(())));
         assert_eq!(poll(&waits.replace('7', "8"), None), Ok(None));
         assert_eq!(poll(&waits.replace(r#"["n1"]"#, "[]"), None), Ok(None));

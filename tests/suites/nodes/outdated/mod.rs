@@ -79,7 +79,10 @@ fn assert_waits(cluster: &Cluster, id: usize, names: &[&str]) {
         assert_eq!(members["cluster"]["quorate"], 0, "{members}");
     }
     assert_eq!(files::errno(take_lock(cluster, id)), Errno::EACCES);
-    let message = format!("is read-only until it meets {};", names.join(", "));
+    let message = format!(
+        "is read-only until it has synchronized with {};",
+        names.join(", ")
+    );
     await_log(SYNC_DEADLINE, cluster.pmxcfs(id).unwrap(), &message);
     for part in [&message, COMMAND, "\nQuorate:          No\n"] {
         assert_says(cluster, id, "pvecm status", 2, part);
@@ -356,7 +359,10 @@ fn first_daemon_of_three_waits_and_all_commands_say_why() {
     assert_eq!(status["replication"]["waits_for"], json!(["n1", "n2"]));
     let health = &status["health"];
     assert_eq!(health["nodes"][2]["waits_for"], json!(["n1", "n2"]));
-    assert_eq!(health["sentence"], "n3 is read-only until it meets n1, n2");
+    assert_eq!(
+        health["sentence"],
+        "n3 is read-only until it has synchronized with n1, n2"
+    );
     // The page shows these parts.
     let advice = health["problems"][0]["advice"].as_array().unwrap();
     assert!(advice.contains(&json!({"command": "pmxcfs stop-waiting"})));

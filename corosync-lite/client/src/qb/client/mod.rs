@@ -62,7 +62,7 @@ pub enum ClientError {
     #[error("the daemon did not answer within {} ms", .0.as_millis())]
     TimedOut(Duration),
     /// The daemon takes no requests at present.
-    #[error("the daemon takes no requests at present: a membership is being formed")]
+    #[error("the daemon takes no requests while a membership is being formed")]
     Busy,
     /// The daemon asks for more memory than any message needs.
     #[error("the daemon offers messages of {0} bytes, which is not supported")]

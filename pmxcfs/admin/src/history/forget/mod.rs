@@ -125,7 +125,7 @@ fn ask_nodes(
         if past.tree.lookup(path).is_some() {
             writeln!(
                 out,
-                "{what} still exists; its present content is kept when it is changed or deleted"
+                "{what} still exists; its current content is kept when it is changed or deleted"
             )?;
         }
         writeln!(io::stderr(), "{BY_TEXT}")?;

@@ -237,12 +237,12 @@ impl Committer {
     /// This member is about to leave, because its database is not of this cluster.
     fn refuse(&mut self, is_tie: bool) {
         let text = if is_tie {
-            "this node meets a host with the database of another cluster, and is read-only until more \
+            "this node has found a host with the database of another cluster, and is read-only until more \
              members arrive or that host is gone; find out which of the two has the wrong address, key \
              or /var/lib/pve-cluster/config.db"
         } else {
             "the database of this node is from another cluster, or from a standalone node, and is \
-             refused; to give this host the files of the cluster that it meets, run 'systemctl stop \
+             refused; to give this host the files of the other nodes, run 'systemctl stop \
              pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
         };
         self.group.refuse(self.member.own().node, is_tie);

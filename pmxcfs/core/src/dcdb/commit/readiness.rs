@@ -14,7 +14,7 @@
 //! | `Incompatible` | its daemon is started again | `EIO` |
 //! | `Refused` | it begins a session with another member, or has the whole ring to itself; if it has left the group to old daemons, also until it outvotes them | `EIO` |
 //! | `DiskFailed` | a write to its database succeeds | `ENOSPC` or `EIO` |
-//! | `MayHaveMissedChanges` | it meets the nodes that it waits for, or an administrator ends the wait | `EACCES` |
+//! | `MayHaveMissedChanges` | it has synchronized with the nodes that it waits for, or an administrator ends the wait | `EACCES` |
 //! | `NoQuorum` | it has quorum | `EACCES` |
 //! | `NotReady` | it is ready. A change that it has accepted already is not rejected, but waits | `EACCES` |
 

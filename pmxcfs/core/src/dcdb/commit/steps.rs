@@ -499,7 +499,8 @@ impl Committer {
         }
     }
 
-    /// Gives this node its write bits, by the rule in [`Readiness::update`](super::readiness::Readiness::update).
+    /// Makes this node ready, which is one condition for its write bits. The rule is in
+    /// [`Readiness::update`](super::readiness::Readiness::update).
     fn update_readiness(&mut self, now: Now) {
         let lease = &self.liveness.lease;
         let facts = ReadyFacts {

@@ -284,7 +284,7 @@ impl UpToDate {
             }
         };
         Some(format!(
-            "this node may have missed changes, and is read-only until it meets {names}; \
+            "this node may have missed changes, and is read-only until it has synchronized with {names}; \
              {first_step}; to continue without those changes, run 'pmxcfs stop-waiting' here"
         ))
     }

@@ -475,10 +475,11 @@ impl Session {
         capped(self.committed(), presumed)
     }
 
-    /// The highest version that survives a power cut of all nodes.
-    pub(super) fn durable(&self, has_lease: impl HasLease) -> TreeVersion {
+    /// The highest version that survives a power cut of all nodes: a majority has synced it, or in an offline session,
+    /// each member that `must_sync`.
+    pub(super) fn durable(&self, must_sync: impl HasLease) -> TreeVersion {
         let on_all_awaited = || {
-            let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
+            let synced = self.awaited(must_sync).map(|(_, progress)| progress.synced);
             synced.min().unwrap_or_default()
         };
         let on_majority = || {

@@ -117,7 +117,7 @@ pub(crate) fn run(
     }
 }
 
-/// The present files take a turn only on nodes that report an edit, so this waits until those in the plan do.
+/// The current files take a turn only on nodes that report an edit, so this waits until those in the plan do.
 fn await_reports(host: &Host, name: &str, proposal: &Proposal) -> Result<()> {
     let edits = proposal
         .plan

@@ -37,7 +37,7 @@ pub(crate) fn look(
     own: &Pointer,
 ) -> Result<(Vec<NodeView>, Option<Ending>)> {
     conclude(cluster, name)?;
-    // Without quorum, this node may know neither the present files nor the other nodes.
+    // Without quorum, this node may know neither the current files nor the other nodes.
     cluster.check_writable()?;
     let last = LastDeploy::read(cluster, name)?;
     let (files, own) = (source::digest(cluster, name)?, own.digest());

@@ -30,7 +30,7 @@ pub(crate) fn switch(host: &Host, options: &DeployOptions, proposal: &Proposal) 
         pointer, present, ..
     } = proposal;
     let store = Store::new(cluster, name);
-    // A node with release 0.1.7 may have joined since the present files were stored, and needs them in pieces.
+    // A node with release 0.1.7 may have joined since the current files were stored, and needs them in pieces.
     let is_stored = proposal.is_present() && store.has(&proposal.packed)?;
     if !is_stored {
         make_room(cluster, name, &proposal.packed)?;

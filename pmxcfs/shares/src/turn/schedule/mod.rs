@@ -90,11 +90,11 @@ impl Turns {
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The service has the present files.
+    /// The service has the current files.
     Rest,
     /// The files have to stay as they are for this much longer.
     Pause(Duration),
-    /// A turn has failed on the present files.
+    /// A turn has failed on the current files.
     Halt,
     /// Another node goes first.
     Yield,

@@ -72,7 +72,11 @@ fn node_that_was_away_waits_and_says_what_to_do() {
     c.expect(1, "0: n1 ro, n2 Error, n2 EACCES");
     assert_eq!(c.awaited(2), ["n1"]);
     let text = c.node(2).core.summary().read_only.unwrap();
-    for part in ["meets n1;", "corosync-qdevice", "'pmxcfs stop-waiting'"] {
+    for part in [
+        "synchronized with n1;",
+        "corosync-qdevice",
+        "'pmxcfs stop-waiting'",
+    ] {
         assert!(text.contains(part), "{text}");
     }
     assert_eq!(c.relaunch(2).voted(&[2], true).awaited(2), ["n1"]);
