@@ -95,7 +95,7 @@ export function deploysView(service) {
 function cells({ number, deploy, result, is_present, is_stored }) {
   const notes = [
     is_present && 'Current',
-    deploy.restores && `Returns to ${deploy.restores}`,
+    deploy.restores && `Has the files of ${deploy.restores}`,
     !is_stored && 'No longer stored',
   ];
   const modified = deploy.is_modified ? ', modified' : '';

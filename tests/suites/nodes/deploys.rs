@@ -240,7 +240,10 @@ fn backup_brings_a_deploy_back_with_its_revision() {
     );
     nodes.sh(3, "pmxcfs deploys undo app");
     nodes.assert_copies(&saved);
-    assert_contains(&nodes.sh(1, "pmxcfs deploys app"), "current, returns to");
+    assert_contains(
+        &nodes.sh(1, "pmxcfs deploys app"),
+        "current, has the files of",
+    );
     assert_contains(
         &nodes.sh(1, "cat /etc/pve/.clusterlog"),
         "app gets revision",

@@ -92,7 +92,8 @@ fn directory_is_adopted_deployed_and_restored_on_a_new_host() {
         nodes,
         "echo new >/root/web/site; pmxcfs deploy web /root/web; cat /run/web.reloaded",
     );
-    assert_contains(&said, "after 1 change\nnew\n");
+    assert_contains(&said, "deployed 1 change;");
+    assert_contains(&said, "\nnew\n");
     let deployed = describe(nodes, "/root/web");
     assert_eq!(describe(nodes, "/etc/web"), deployed);
 
@@ -174,7 +175,7 @@ fn failure_of_one_of_two_adoptions_at_once_leaves_the_other_its_deploy() {
         "cp -a /etc/web /root; echo new >/root/web/site; pmxcfs deploy web /root/web",
     );
     assert_contains(&said, "n2: current");
-    assert_contains(&said, "after 1 change\n");
+    assert_contains(&said, "deployed 1 change;");
 
     // Each host has its own key, which only consent or an exclusion lets it take over.
     sh_on(nodes, 2, "pmxcfs unshare web; echo own >/etc/web/key");

@@ -131,7 +131,9 @@ fn list_text(list: &[Listed]) -> String {
             .map_or("-".to_owned(), |it| format!("{}{modified}", short(it)));
         let notes = [
             is_present.then(|| "current".to_owned()),
-            deploy.restores.map(|number| format!("returns to {number}")),
+            deploy
+                .restores
+                .map(|number| format!("has the files of {number}")),
             (!is_stored).then(|| "no longer stored".to_owned()),
         ];
         let Pointer {

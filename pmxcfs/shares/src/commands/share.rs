@@ -389,7 +389,7 @@ fn start(host: &Host, name: &str, settings: &Settings, before: &Before) -> Resul
 /// Returns the state of this node once it has the current files.
 fn await_first_turn(host: &Host, name: &str) -> Result<State> {
     let cluster = &*host.cluster;
-    let _waiting = waiting(&format!("the first turn of {name}"));
+    let _waiting = waiting(&format!("this node to take the files of {name}"));
     loop {
         clock::pause(POLL);
         let log = ShellCommand::new("journalctl -u").arg(watch_of(name));

@@ -137,6 +137,12 @@ impl History {
             .or(first)
     }
 
+    /// Whether the share has this pointer because of an undo, or because it was restored from the history or a backup.
+    pub(crate) fn has_returned_to(&self, pointer: &Pointer) -> bool {
+        let times = self.good().filter(|entry| entry.deploy == *pointer).count();
+        pointer.restores.is_some() || times > 1
+    }
+
     pub(crate) fn numbered(&self, number: u64) -> Option<&Entry> {
         self.deploys.iter().find(|entry| entry.number == number)
     }

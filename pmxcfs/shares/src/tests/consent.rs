@@ -260,6 +260,38 @@ fn playbook_does_not_undo_the_deploys_of_others() {
 }
 
 #[test]
+fn checkout_does_not_bring_back_what_was_undone() {
+    for is_restored in [false, true] {
+        let mut nodes = Nodes::deployed();
+        let checkout = nodes.files("first");
+        let commit = |change: &str| {
+            let script = format!("git init -q; {change}; git add .; {GIT} commit -qm change");
+            sh(&checkout.directory, &script);
+        };
+        commit("true");
+        nodes.roll_out(&checkout);
+        let first = fs::read_to_string(nodes.path("tree/web")).unwrap();
+        commit("echo mistake >more");
+        nodes.roll_out(&checkout);
+        match is_restored {
+            true => nodes.save("web", &first),
+            false => nodes.undo(None, &[]).unwrap(),
+        }
+        nodes.settle();
+        commit("echo unrelated >other");
+        assert_has(
+            &nodes.refusal(&checkout),
+            "this would undo the change of 'more' in revision",
+        );
+        commit("git restore --source HEAD~2 more");
+        nodes.roll_out(&checkout);
+        // Now it is a change like any other.
+        commit("echo mistake >more");
+        nodes.roll_out(&checkout);
+    }
+}
+
+#[test]
 fn shallow_clone_is_judged_by_its_files() {
     let mut nodes = Nodes::deployed();
     let origin = nodes.files("first");

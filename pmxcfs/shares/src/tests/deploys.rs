@@ -131,7 +131,7 @@ fn dry_run_names_the_changes_and_prints_contents_only_on_request() {
     let records = nodes.world().records.clone();
     let (code, said) = nodes.command(&options).unwrap();
     let expected = "adjust  ./ (0750 root:root; was 0755 root:root)\nwrite   conf\ncreate  link (link to conf)\n\
-                    delete  more\n4 changes; nothing was deployed\n";
+                    delete  more\na deploy would make 4 changes\n";
     assert_eq!((code, &*said), (0, expected));
     options.diff = true;
     assert_has(
@@ -164,7 +164,7 @@ fn same_files_again_change_nothing_but_repair_each_copy() {
     let (pointer, options) = (nodes.pointer(), nodes.files("old"));
     let (code, said) = nodes.command(&options).unwrap();
     assert_eq!((code, nodes.pointer()), (0, pointer));
-    assert_has(&said, "after 0 changes");
+    assert_has(&said, "deployed 0 changes");
 
     for id in 0..3 {
         set_mode(&nodes.copy(id, "web").join("conf"), 0o600);

@@ -158,7 +158,7 @@ fn undo_skips_failures_goes_further_each_time_and_opens_nothing() {
     nodes.assert_all_run("first");
     assert_has(
         &nodes.deploys(&DeploysAction::List { json: false }).unwrap(),
-        "deployed  current, returns to 3\n",
+        "deployed  current, has the files of 3\n",
     );
     nodes.undo(Some(5), &[]).unwrap();
     nodes.assert_all_run("first");

@@ -397,7 +397,7 @@ async function recover([address]) {
   await button(page, 'Return to deploy 1');
   await page.getByRole('dialog').getByText('delete second').waitFor();
   await page.getByRole('dialog').getByRole('button', { name: 'Deploy' }).click();
-  await page.getByRole('row', { name: /^3 Rolling out Current. Returns to 1/ }).waitFor();
+  await page.getByRole('row', { name: /^3 Rolling out Current. Has the files of 1/ }).waitFor();
 
   await link('Log');
   await page.getByText('starting cluster log').first().waitFor();

@@ -46,7 +46,10 @@ impl<'a> Output<'a> {
     /// Names the nodes whose states have changed.
     pub(super) fn show(&mut self, nodes: Vec<NodeView>) -> Result<()> {
         let mut lines = String::new();
-        for now in nodes.iter().filter(|now| now.state != State::NotShared) {
+        let mut shown = Vec::from_iter(nodes.iter().filter(|now| now.state != State::NotShared));
+        // If one turn has ended and the next has begun since the last look, they must not seem to overlap.
+        shown.sort_by_key(|now| now.state == State::InTurn);
+        for now in shown {
             if !self
                 .nodes
                 .iter()
@@ -124,7 +127,7 @@ impl<'a> Output<'a> {
         );
         let revision = short(&self.proposal.pointer.revision);
         match ending {
-            Ending::DryRun => ("dry-run", 0, format!("{changes}; nothing was deployed")),
+            Ending::DryRun => ("dry-run", 0, format!("a deploy would make {changes}")),
             Ending::Refused(Refusal { text, .. }) => (
                 "refused",
                 EXIT_FAILURE,
@@ -151,7 +154,7 @@ impl<'a> Output<'a> {
                     None => (
                         "deployed",
                         0,
-                        format!("{name} has revision {revision}, after {changes}"),
+                        format!("deployed {changes}; {name} has revision {revision}"),
                     ),
                 }
             }

@@ -215,25 +215,22 @@ fn lineage(
     else {
         return Ok(Lineage::Includes);
     };
-    if let Some((checkout, commit)) = checkout
+    let in_git = checkout
         .as_ref()
         .zip(last.commit.as_ref())
         .filter(|_| !last.is_modified)
-        && let Some(is_included) = checkout.includes(commit)
-    {
-        let (directory, commit, Pointer { user, time, .. }) =
-            (directory.display(), short(commit), last);
-        return Ok(match is_included {
-            true => Lineage::Includes,
-            false => Lineage::Lacks(format!(
-                "'{directory}' lacks commit {commit}, which {user} has deployed at {time}"
-            )),
-        });
-    }
-    if own.has_same_origin(last) {
-        return Ok(Lineage::Includes);
+        .and_then(|(checkout, commit)| Some((checkout.includes(commit)?, short(commit))));
+    if let Some((false, commit)) = in_git {
+        let (directory, Pointer { user, time, .. }) = (directory.display(), last);
+        return Ok(Lineage::Lacks(format!(
+            "'{directory}' lacks commit {commit}, which {user} has deployed at {time}"
+        )));
     }
     let history = source::history(&*host.cluster, name)?;
+    // An undo happens in the cluster alone, so neither git nor the directory knows of it.
+    if (in_git.is_some() || own.has_same_origin(last)) && !history.has_returned_to(last) {
+        return Ok(Lineage::Includes);
+    }
     let previous = history
         .entry_of(last)
         .and_then(|entry| history.before(entry));
