@@ -538,6 +538,6 @@ impl Runtime {
             threshold.as_secs_f32() * 1e3
         );
         let at_ms = u64::try_from(clock::since_1970().as_millis()).unwrap_or(u64::MAX);
-        self.node.note_pause(Pause { at_ms, length_ms });
+        self.node.note_pause(now, Pause { at_ms, length_ms });
     }
 }

@@ -1,7 +1,7 @@
 //! Runs the commit rules on whichever thread has input for them, and carries out what they decide.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{MutexGuard, atomic::Ordering, mpsc},
     time::Instant,
 };
@@ -37,6 +37,8 @@ pub(super) struct Core {
     pub(super) leave: Option<Leaving>,
     pub(super) is_stopping: bool,
     pub(super) sockets: SocketState,
+    /// The nodes whose addresses must be read again when the sockets are opened.
+    pub(super) outdated_peers: BTreeSet<u32>,
     /// The next timer when the rules last ran. It may have passed since.
     pub(super) due: Option<Instant>,
     /// Until when the cluster thread sleeps; an earlier timer must wake it.
@@ -59,6 +61,7 @@ impl Core {
             leave: None,
             is_stopping: false,
             sockets: SocketState::Closed,
+            outdated_peers: BTreeSet::new(),
             due: None,
             sleeps_until: None,
         }

@@ -104,6 +104,8 @@ pub(super) struct Runner<G> {
     has_news: bool,
     connect_failure: Option<String>,
     nodes: NodeList,
+    /// The nodes in the last report of quorum.
+    ring: Vec<u32>,
     is_quorate: bool,
     /// The end of [`START_GRACE`], until the first quorum.
     starts_until: Option<Instant>,
@@ -130,6 +132,7 @@ impl<G: Group> Runner<G> {
             has_news: true,
             connect_failure: None,
             nodes: NodeList::default(),
+            ring: Vec::new(),
             is_quorate: false,
             starts_until: Some(now + START_GRACE),
             events: Events::default(),
@@ -378,7 +381,7 @@ impl<G: Group> Runner<G> {
         true
     }
 
-    fn handle_config(&self, core: &mut Core, now: Now, event: GroupEvent) {
+    fn handle_config(&mut self, core: &mut Core, now: Now, event: GroupEvent) {
         let committer = &mut core.committer;
         match event {
             GroupEvent::Deliver { from, payload, .. } => {
@@ -391,19 +394,23 @@ impl<G: Group> Runner<G> {
                 members, joined, ..
             } => committer.handle_membership(now, &members, &joined),
             GroupEvent::Quorum { quorate, members } => {
+                // A node may have joined because its name has a new address.
+                let joined = members.iter().filter(|node| !self.ring.contains(node));
+                core.outdated_peers.extend(joined);
+                core.sockets = SocketState::Outdated.min(core.sockets);
+                self.ring.clone_from(&members);
                 let quorum = QuorumState {
                     is_quorate: quorate,
                     is_forced: self.group.is_quorum_forced(),
                     ring: members,
                 };
                 committer.handle_quorum(now, quorum);
-                // A node may have joined because its name has a new address.
-                core.sockets = SocketState::Outdated.min(core.sockets);
             }
             GroupEvent::BrokenRing => committer.handle_broken_ring(now),
             GroupEvent::Absence => committer.handle_absence(),
             GroupEvent::Tally(tally) => committer.handle_tally(tally),
             GroupEvent::NodeList(nodes) => {
+                (core.outdated_peers).extend(nodes.nodes.iter().map(|node| node.id));
                 committer.handle_nodes(now, nodes);
                 core.sockets = SocketState::Outdated;
                 core.queue_sync_job(SyncJob::OpenSockets);

@@ -60,13 +60,6 @@ impl StatusService {
         drop(self.wake.set(wake));
     }
 
-    /// The IDs of the configured nodes.
-    pub(super) fn node_ids(&self) -> Vec<u32> {
-        let status = self.lock();
-        let nodes = status.app().cluster().into_iter().flat_map(|it| &it.nodes);
-        nodes.map(|node| node.id).collect()
-    }
-
     pub(crate) fn set_quorate(&self, quorate: bool) {
         self.quorate.store(quorate, Ordering::Relaxed);
     }

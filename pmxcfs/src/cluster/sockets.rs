@@ -8,7 +8,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
     os::fd::{AsFd, BorrowedFd},
@@ -25,6 +25,8 @@ use pmxcfs_core::{
     dcdb::commit::{Datagram, Endpoint},
     wire::direct::DATAGRAM_MAX,
 };
+
+use crate::group::corosync::PeerAddresses;
 
 const PORTS: [u16; 2] = [5404, 5412];
 
@@ -50,8 +52,7 @@ pub(super) struct Sockets {
     epoll: Epoll,
     wake: Arc<EventFd>,
     open: Mutex<Vec<(Endpoint, UdpSocket)>>,
-    /// By node, and by the own address of the link.
-    peers: Mutex<BTreeMap<(u32, IpAddr), IpAddr>>,
+    peers: Mutex<PeerAddresses>,
 }
 
 impl Sockets {
@@ -111,8 +112,11 @@ impl Sockets {
         open.len() < count
     }
 
-    pub(super) fn set_peers(&self, addresses: BTreeMap<(u32, IpAddr), IpAddr>) {
-        *self.peers.lock().unpoisoned() = addresses;
+    /// Replaces the addresses of these nodes.
+    pub(super) fn set_peers(&self, nodes: &BTreeSet<u32>, addresses: PeerAddresses) {
+        let mut peers = self.peers.lock().unpoisoned();
+        peers.retain(|(node, _), _| !nodes.contains(node));
+        peers.extend(addresses);
     }
 
     pub(super) fn send(&self, datagram: &Datagram) {

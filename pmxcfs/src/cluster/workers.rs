@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     confwatch::{self, Outcome, Reload},
-    group::corosync::{link_addresses, peer_addresses},
+    group::corosync::link_addresses,
 };
 
 /// Work for the thread that syncs.
@@ -90,20 +90,23 @@ fn run(shared: &Shared, job: SyncJob) {
 }
 
 fn open_sockets(shared: &Shared) {
-    if shared.lock_core().sockets != SocketState::Outdated {
+    let mut core = shared.lock_core();
+    if core.sockets != SocketState::Outdated {
         return;
     }
-    let nodes = shared.status.node_ids();
-    let found = link_addresses().and_then(|own| Ok((own, peer_addresses(&nodes)?)));
-    let (addresses, peers) = match found {
+    let nodes = std::mem::take(&mut core.outdated_peers);
+    drop(core);
+    let (addresses, peers) = match link_addresses(&nodes) {
         Ok(found) => found,
-        Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => return,
+        Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => {
+            return shared.lock_core().outdated_peers.extend(nodes);
+        }
         Err(error) => {
             tracing::debug!("the addresses of this node are unknown: {error}");
             Default::default()
         }
     };
-    shared.sockets.set_peers(peers);
+    shared.sockets.set_peers(&nodes, peers);
     let conf = std::fs::read(&shared.options.host_conf).unwrap_or_default();
     let wanted = sockets::endpoints(&addresses, &conf);
     shared.drive(|core, _| {
@@ -113,7 +116,7 @@ fn open_sockets(shared: &Shared) {
         shared.sockets.open(&wanted);
         let endpoints = shared.sockets.endpoints();
         // A daemon that was killed may still hold the ports.
-        if wanted.is_empty() || !endpoints.is_empty() {
+        if (wanted.is_empty() || !endpoints.is_empty()) && core.outdated_peers.is_empty() {
             core.sockets = SocketState::Open;
         }
         core.committer.handle_endpoints(shared.secret, endpoints);

@@ -140,3 +140,25 @@ fn write_files(root: &Path, id: usize) {
         }
     }
 }
+
+/// In a large cluster, reading it on each node would cost more than the synchronization.
+#[test]
+fn node_list_is_not_read_again_for_a_new_ring() {
+    or_skip!(available(&needs::CLUSTER));
+    let mut cluster = Cluster::start(3).unwrap();
+    // Of the daemon's connections to the configuration map, the one for the node list has made the most requests.
+    let requests = |cluster: &Cluster| {
+        let script = r#"corosync-cmapctl -m stats stats.ipcs.service0. | awk -F '[. ]' '
+            $6 == "procname" { name[$5] = $NF }
+            $6 == "requests" && name[$5] == "pmxcfs" && $NF > most { most = $NF }
+            END { print most }'"#;
+        let most = cluster.lab.host(1).sh_ok(script).unwrap();
+        most.trim().parse::<u32>().unwrap()
+    };
+    let before = requests(&cluster);
+    cluster.power_off(3);
+    cluster.await_online(1, 2).unwrap();
+    cluster.start_node(3).unwrap();
+    cluster.await_in_sync().unwrap();
+    assert_eq!(requests(&cluster), before);
+}

@@ -145,6 +145,12 @@ impl Map {
         }
     }
 
+    /// False if no notification is pending. Unlike [`Self::take_changes`], it consumes none.
+    #[must_use]
+    pub fn may_have_change(&self) -> bool {
+        self.0.listener.may_have_event()
+    }
+
     /// Consumes all pending notifications, and returns whether there were any.
     ///
     /// # Errors

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use corosync_os::clock;
 
-use crate::qb::client::{Caller, Client, ClientError, Listener};
-use crate::service::{DecodeError, Status};
+use crate::qb::client::{Caller, Client, ClientError, Listener, MESSAGE_MAX};
+use crate::service::{self, DecodeError, Status};
 
 pub mod cfg;
 pub mod cmap;
@@ -27,6 +27,10 @@ pub mod votequorum;
 
 /// Pause between attempts while the daemon is busy.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// Room for the longest message about the configuration or the votes: a change of a key, with two values of 16 KiB.
+/// Allocating the usual megabyte would be most of the cost of a connection that makes a few requests.
+const SHORT_MESSAGE_MAX: u32 = 64 << 10;
 
 /// A failed request to a service.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +112,13 @@ impl fmt::Debug for Connection {
 impl Connection {
     /// Connects; `timeout` limits the wait for each response.
     fn open(service: &'static str, timeout: Duration) -> Result<Self, Error> {
-        let client = Client::connect(service, timeout).map_err(because(service))?;
+        // The buffers of these two also hold the events of a client that is paused, and their order matters.
+        let max_message = match service {
+            service::cpg::NAME | service::quorum::NAME => MESSAGE_MAX,
+            _ => SHORT_MESSAGE_MAX,
+        };
+        let client =
+            Client::connect_with(service, max_message, timeout).map_err(because(service))?;
         Ok(Self {
             service,
             caller: client.caller,

@@ -30,6 +30,9 @@ const VERSION: &str = "totem.config_version";
 const CANCEL_WAIT_FOR_ALL: &str = "quorum.cancel_wait_for_all";
 const SHUTDOWN_TIMEOUT: &str = "cfg.shutdown_timeout";
 const CLEAR: &str = "stats.clear.";
+/// These statistics are written when they change. pmxcfs reads them in each new ring, and counting the others takes
+/// long in a large one.
+const PAUSES: &str = "stats.schedmiss.";
 /// Maximum age of the counters that a client reads.
 const FRESH: Duration = Duration::from_millis(100);
 /// Interval of events for tracked counters.
@@ -307,7 +310,6 @@ impl Cmap {
     pub(crate) fn handle_timeout(&mut self, now: Instant, view: &dyn View) {
         if self.poll_timeout().is_some_and(|at| now >= at) {
             self.count(now, view);
-            self.notify();
         }
     }
 
@@ -406,12 +408,14 @@ impl Cmap {
         }
     }
 
-    fn count(&mut self, now: Instant, view: &dyn View) {
+    /// Writes the statistics into the map.
+    pub(crate) fn count(&mut self, now: Instant, view: &dyn View) {
         self.statistics_at = Some(now);
         let mut values = view.statistics().values(now);
         let more = view.more_statistics().into_iter();
         values.extend(more.map(|(key, value)| (key.to_owned(), value)));
         self.map.load_statistics(values);
+        self.notify();
     }
 
     /// Updates the counters that the request reads, if they are outdated.
@@ -425,7 +429,7 @@ impl Cmap {
         let old =
             |at: Option<Instant>| at.is_none_or(|at| now.saturating_duration_since(at) >= FRESH);
         if self.map.looks_at_statistics(client) {
-            if old(self.statistics_at) {
+            if old(self.statistics_at) && !key.starts_with(PAUSES) {
                 self.count(now, view);
             }
             return;

@@ -432,6 +432,21 @@ fn counters_are_computed_on_read() {
 }
 
 #[test]
+fn pauses_are_read_without_counting_the_rest() {
+    let mut setup = Setup::new(&[SECOND]);
+    setup.ask(Request::SetCurrentMap { map: 1 });
+    setup.view.statistics.pauses = vec![keys::Pause {
+        at_ms: 7,
+        length_ms: 3000.0,
+    }];
+    setup.cmap.count(setup.now, &setup.view);
+    let counted = setup.now;
+    setup.now += FRESH;
+    assert_eq!(setup.get("stats.schedmiss.0.timestamp", 8).1[0], 7);
+    assert_eq!(setup.cmap.statistics_at, Some(counted));
+}
+
+#[test]
 fn counter_trackers_are_notified_periodically() {
     let mut setup = Setup::new(&[SECOND]);
     setup.ask(Request::SetCurrentMap { map: 1 });

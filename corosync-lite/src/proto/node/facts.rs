@@ -1,6 +1,7 @@
 //! The state of the node that services can query when handling a client's request.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Instant;
 
 use super::Node;
 use super::request::Service;
@@ -170,9 +171,10 @@ impl Facts<'_> {
 
 impl Node {
     /// Records that the daemon was not scheduled for a while, for the statistics.
-    pub(crate) fn note_pause(&mut self, pause: Pause) {
+    pub(crate) fn note_pause(&mut self, now: Instant, pause: Pause) {
         self.pauses.truncate(PAUSES_MAX - 1);
         self.pauses.push_front(pause);
+        self.cmap.count(now, &facts!(self));
     }
 
     /// Records the name of a client's process and notifies those who track connections.

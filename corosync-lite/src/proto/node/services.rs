@@ -191,7 +191,7 @@ impl Node {
                 let text = "there is no flight recorder: the journal has the log".to_owned();
                 self.log_line((Level::Info, text));
             }
-            cmap::Output::ClearStatistics(which) => self.clear_statistics(which),
+            cmap::Output::ClearStatistics(which) => self.clear_statistics(now, which),
             cmap::Output::Stop { own, highest } => {
                 let reason = ShutdownReason::OutdatedConfig { own, highest };
                 self.outputs.push_back(Output::Shutdown(reason));
@@ -229,7 +229,7 @@ impl Node {
         }
     }
 
-    fn clear_statistics(&mut self, which: cmap::Counters) {
+    fn clear_statistics(&mut self, now: Instant, which: cmap::Counters) {
         use cmap::Counters::{self, All, Ipc, Schedmiss, Totem};
         if let (All | Counters::Knet, Some(knet)) = (which, self.transport.knet_mut()) {
             knet.clear_stats();
@@ -243,6 +243,7 @@ impl Node {
         }
         if matches!(which, All | Schedmiss) {
             self.pauses.clear();
+            self.cmap.count(now, &facts!(self));
         }
     }
 }

@@ -39,6 +39,12 @@ impl NodeMap {
         Ok(Self(map))
     }
 
+    /// False if the list has not changed since [`Self::take_changes`].
+    #[must_use]
+    pub fn may_have_change(&self) -> bool {
+        self.0.may_have_change()
+    }
+
     /// Takes all notifications that wait: what changed is found by reading again.
     ///
     /// # Errors

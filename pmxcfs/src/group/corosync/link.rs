@@ -245,9 +245,10 @@ impl Link {
         let Some(last) = news.last() else {
             return result;
         };
-        // A reload may have removed nodes a moment ago.
-        let read = self.map.read();
-        let nodes = read.unwrap_or_else(|_| self.nodes.clone()).nodes;
+        // A reload may have removed nodes a moment ago. Reading the list takes four requests for each node.
+        let may_differ = self.nodes_stale || self.map.may_have_change();
+        let read = may_differ.then(|| self.map.read().ok()).flatten();
+        let nodes = read.unwrap_or_else(|| self.nodes.clone()).nodes;
         if self.votes.restores(self.local, &nodes, last) {
             // A loss that ends at once does not count: changes that are under way continue.
             let since = clock::monotonic();

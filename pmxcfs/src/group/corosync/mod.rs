@@ -17,7 +17,7 @@ use pmxcfs_client::corosync::RESPONSE_TIMEOUT;
 use pmxcfs_core::group::{Group, GroupError, GroupEvent, GroupName, MemberId, Sender};
 
 use self::link::{Link, Lost};
-pub(crate) use self::requests::{link_addresses, peer_addresses};
+pub(crate) use self::requests::{PeerAddresses, link_addresses};
 pub use self::requests::{missed_reload, reload_config};
 use self::slots::{Slot, Slots};
 

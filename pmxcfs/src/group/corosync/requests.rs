@@ -1,6 +1,6 @@
 //! Single requests about Corosync's configuration. Each opens its own connection, so any thread can make one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use corosync_client::client::cfg::Cfg;
@@ -18,13 +18,13 @@ pub fn reload_config() -> Result<(), GroupError> {
     Ok(Cfg::connect(RESPONSE_TIMEOUT)?.reload()?)
 }
 
-/// The addresses of this node's links, in the order of their numbers.
-pub(crate) fn link_addresses() -> Result<Vec<IpAddr>, GroupError> {
-    Ok(Cfg::connect(RESPONSE_TIMEOUT)?.node_addresses(0)?)
-}
+/// The addresses at which Corosync reaches other nodes, by node and by the own address of the link.
+pub(crate) type PeerAddresses = BTreeMap<(u32, IpAddr), IpAddr>;
 
-/// The addresses at which Corosync reaches these nodes, by node and by the own address of the link.
-pub(crate) fn peer_addresses(nodes: &[u32]) -> Result<BTreeMap<(u32, IpAddr), IpAddr>, GroupError> {
+/// The addresses of this node's links, in the order of their numbers, and those of these nodes.
+pub(crate) fn link_addresses(
+    nodes: &BTreeSet<u32>,
+) -> Result<(Vec<IpAddr>, PeerAddresses), GroupError> {
     let mut service = Cfg::connect(RESPONSE_TIMEOUT)?;
     let mut addresses = BTreeMap::new();
     for node in nodes {
@@ -40,7 +40,7 @@ pub(crate) fn peer_addresses(nodes: &[u32]) -> Result<BTreeMap<(u32, IpAddr), Ip
             }
         }
     }
-    Ok(addresses)
+    Ok((service.node_addresses(0)?, addresses))
 }
 
 /// Whether the local Corosync runs an older `corosync.conf` than this version, which other nodes run.

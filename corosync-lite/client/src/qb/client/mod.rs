@@ -23,7 +23,7 @@ use super::ring::{Ring, RingError};
 use super::wire::{ChannelKind, Channels, Hello, WELCOME_LEN, Welcome, WireError};
 
 /// Bytes of the largest message that clients of Corosync ask for.
-const MESSAGE_MAX: u32 = 1 << 20;
+pub(crate) const MESSAGE_MAX: u32 = 1 << 20;
 /// The server could make us map more than it has any use for.
 const MESSAGE_LIMIT: u32 = 64 << 20;
 /// Both sides of a ring.
@@ -133,13 +133,19 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub fn connect(service: &str, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_with(service, MESSAGE_MAX, timeout)
+    }
+
+    /// Like [`Self::connect`], for messages of up to so many bytes. The daemon allocates three buffers of that size.
+    pub(crate) fn connect_with(
+        service: &str,
+        max_message: u32,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
         let mut stream = connect(service, timeout)?;
         setsockopt(&stream, sockopt::PassCred, &true).map_err(io::Error::from)?;
         stream.set_read_timeout(Some(timeout))?;
-        let hello = Hello {
-            max_message: MESSAGE_MAX,
-        };
-        stream.write_all(&hello.encode())?;
+        stream.write_all(&Hello { max_message }.encode())?;
         let mut answer = vec![0; WELCOME_LEN];
         stream
             .read_exact(&mut answer)
