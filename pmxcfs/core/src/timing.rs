@@ -154,6 +154,9 @@ pub(crate) const LARGE_GROUP_WAIT: Duration = Duration::from_secs(2);
 /// How long the changes of a large group wait for the contact of a member that has just got the leader's tree.
 pub(crate) const ARRIVAL: Duration = Duration::from_secs(1);
 
+/// How long a new daemon of a large cluster waits for quorum and for its turn, before it joins regardless.
+pub const QUEUE_WAIT: Duration = Duration::from_secs(10);
+
 /// A large group waits only this much longer for the direct notes of members without a lease than for the others'.
 pub(crate) const ON_PROBATION: Duration = Duration::from_millis(20);
 

@@ -1,4 +1,4 @@
-//! The cluster thread: connects to Corosync and drives both groups.
+//! The cluster thread: connects to Corosync and drives its groups.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,10 @@ use std::{
 use bytes::Bytes;
 use pmxcfs_client::clock;
 use pmxcfs_core::{
-    dcdb::commit::{Now, QuorumState},
+    dcdb::{
+        arrival::Arrival,
+        commit::{Now, QuorumState},
+    },
     dfsm::{Action, Mode},
     group::{
         Group, GroupEvent, GroupName, McastError, NodeList,
@@ -93,6 +96,9 @@ pub(super) struct Runner<G> {
     shared: Arc<Shared>,
     group: G,
     status: Membership,
+    arrival: Arrival,
+    /// When to join the group of arrivals, if that is wanted; `None` while this daemon is a member.
+    queue_at: Option<Instant>,
     /// Until this daemon has settled.
     start: Option<Start>,
     connect_at: Instant,
@@ -124,6 +130,8 @@ impl<G: Group> Runner<G> {
             shared,
             group,
             status: Membership::new(now),
+            arrival: Arrival::default(),
+            queue_at: Some(now),
             connect_at: start.as_ref().map_or(now, Start::join_at),
             start,
             tick_at: now,
@@ -201,6 +209,14 @@ impl<G: Group> Runner<G> {
         let now = drive::now();
         let (leave, wants_join) = {
             let mut core = self.shared.lock_core();
+            if let Some(deadline) = self.arrival.deadline() {
+                if now.at >= deadline && !self.arrival.may_join() {
+                    tracing::info!(
+                        "no longer waiting for quorum, or for other nodes to join first"
+                    );
+                }
+                (self.arrival).advance(now.at, core.committer.writable().is_ok());
+            }
             (core.leave.take(), core.committer.wants_join(now))
         };
         if let Some(Leaving { last }) = leave {
@@ -211,7 +227,9 @@ impl<G: Group> Runner<G> {
             }
             self.group.leave(GroupName::Config);
         }
-        if self.group.is_connected() {
+        self.queue(now.at);
+        let may_join = self.arrival.may_join();
+        if may_join {
             if wants_join {
                 let has_joined = self.join(GroupName::Config);
                 self.shared
@@ -231,7 +249,9 @@ impl<G: Group> Runner<G> {
             core.due,
             Some(core.committer.deadline(now)),
             (!self.group.is_connected()).then_some(self.connect_at),
-            (self.group.is_connected() && !status.joined).then_some(status.join_at),
+            self.arrival.deadline(),
+            self.queue_at.filter(|_| self.arrival.is_in_queue()),
+            (may_join && !status.joined).then_some(status.join_at),
             status.send_at,
             report_at,
         ];
@@ -239,6 +259,20 @@ impl<G: Group> Runner<G> {
         // With the core locked: a thread that starts a timer afterwards sees it.
         core.sleeps_until = Some(next);
         (!core.is_stopping).then_some(next.max(now.at))
+    }
+
+    /// Joins or leaves the group of arrivals.
+    fn queue(&mut self, now: Instant) {
+        match (self.arrival.is_in_queue(), self.queue_at) {
+            (true, Some(at)) if now >= at => {
+                self.queue_at = (!self.join(GroupName::Arrivals)).then(|| now + JOIN_RETRY);
+            }
+            (false, None) => {
+                self.group.leave(GroupName::Arrivals);
+                self.queue_at = Some(now);
+            }
+            _ => {}
+        }
     }
 
     fn join(&mut self, group: GroupName) -> bool {
@@ -315,10 +349,11 @@ impl<G: Group> Runner<G> {
         }
     }
 
-    /// Handles an event as far as the status group and the log are concerned. Returns whether it
+    /// Handles an event as far as the arrival, the status group and the log are concerned. Returns whether it
     /// concerns the configuration group.
     fn handle_status(&mut self, event: &GroupEvent) -> bool {
         let (now, status) = (clock::steady_seconds, &self.shared.status);
+        self.arrival.handle_event(clock::monotonic(), event);
         self.has_news |= !matches!(
             event,
             GroupEvent::Deliver {
@@ -327,6 +362,14 @@ impl<G: Group> Runner<G> {
             }
         );
         match event {
+            GroupEvent::Deliver {
+                group: GroupName::Arrivals,
+                ..
+            }
+            | GroupEvent::Confchg {
+                group: GroupName::Arrivals,
+                ..
+            } => return false,
             GroupEvent::Deliver {
                 group: GroupName::Status,
                 from,
@@ -376,6 +419,7 @@ impl<G: Group> Runner<G> {
                 self.events.handle_disconnected();
                 self.connect_at = clock::monotonic();
                 self.status = Membership::new(self.connect_at);
+                self.queue_at = Some(self.connect_at);
             }
         }
         true

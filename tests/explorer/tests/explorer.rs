@@ -755,6 +755,16 @@ fn busy_cluster_returns_to_normal() {
 }
 
 #[test]
+fn changes_get_through_while_hosts_boot() {
+    let mut load = Load::new(32, 1);
+    load.run(None, 10);
+    // The boots take 10 s.
+    for tally in [load.run(Some(Burst::Boots), 15), load.run(None, 10)] {
+        assert!(tally.failed == 0 && tally.longest.as_secs() < 8, "{tally}");
+    }
+}
+
+#[test]
 #[ignore = "takes minutes"]
 fn busy_clusters_of_50_and_100_nodes_return_to_normal() {
     returns_to_normal_after_each_burst(50);

@@ -5,6 +5,7 @@ mod acknowledged;
 mod age_of_locks;
 mod answered;
 mod archives;
+mod arrivals;
 mod cluster;
 mod conf;
 mod copies;

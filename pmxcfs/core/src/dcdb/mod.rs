@@ -1,5 +1,6 @@
 //! The replicated configuration database: orders, applies, stores and shows changes.
 
+pub mod arrival;
 mod author;
 mod backend;
 mod chain;

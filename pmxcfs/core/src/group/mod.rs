@@ -1,4 +1,4 @@
-//! Group messaging for this daemon: two process groups, quorum and the node list.
+//! Group messaging for this daemon: its process groups, quorum and the node list.
 //!
 //! This module defines the types ([`GroupEvent`], [`NodeList`], [`McastError`]) and the trait
 //! [`Group`] that the cluster thread uses. `pmxcfs::group::corosync` implements it.
@@ -25,26 +25,29 @@ pub mod retry;
 
 pub use crate::wire::MemberId;
 
-/// The two groups of this daemon.
+/// The groups of the cluster thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GroupName {
     /// The configuration tree: persistent, changed only with quorum.
     Config,
     /// Status values and the cluster log: volatile, needs no quorum.
     Status,
+    /// The queue of [new daemons](crate::dcdb::arrival). It carries no messages.
+    Arrivals,
 }
 
 impl GroupName {
-    /// Both groups.
-    pub const ALL: [Self; 2] = [Self::Config, Self::Status];
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Config, Self::Status, Self::Arrivals];
 
-    /// Name of the group in Corosync. The trailing NUL is part of the name: a process that joins
+    /// Name of the group in Corosync. A trailing NUL is part of the name: a process that joins
     /// without it ends up in a different, empty group.
     #[must_use]
     pub const fn wire_name(self) -> &'static str {
         match self {
             Self::Config => "pve_dcdb_v1\0",
             Self::Status => "pve_kvstore_v1\0",
+            Self::Arrivals => "pmxcfs_arrivals_v1",
         }
     }
 }
@@ -54,6 +57,7 @@ impl fmt::Display for GroupName {
         f.write_str(match self {
             Self::Config => "config",
             Self::Status => "status",
+            Self::Arrivals => "arrivals",
         })
     }
 }
@@ -282,7 +286,7 @@ pub trait Group {
     /// must discard events of that group from an earlier [`Group::wait`].
     fn leave(&mut self, group: GroupName);
 
-    /// Leaves both groups and closes the connection, without an event.
+    /// Leaves all groups and closes the connection, without an event.
     fn disconnect(&mut self);
 
     /// Waits for events, until `wake` is readable or `timeout` has passed (`None`: no limit), and

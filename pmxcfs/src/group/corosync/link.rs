@@ -57,6 +57,7 @@ pub(super) struct Link {
     /// The receiving halves of joined groups; the slots have the others.
     pub(super) config: Option<cpg::Receiver>,
     status: Option<cpg::Receiver>,
+    arrivals: Option<cpg::Receiver>,
 }
 
 /// Why the connection is lost.
@@ -72,6 +73,7 @@ pub(super) struct Polled {
     counters: Ready,
     config: Ready,
     status: Ready,
+    arrivals: Ready,
 }
 
 impl Link {
@@ -107,6 +109,7 @@ impl Link {
             regained: None,
             config: None,
             status: None,
+            arrivals: None,
         };
         Ok((link, tally))
     }
@@ -115,6 +118,7 @@ impl Link {
         match group {
             GroupName::Config => &mut self.config,
             GroupName::Status => &mut self.status,
+            GroupName::Arrivals => &mut self.arrivals,
         }
     }
 
@@ -131,7 +135,7 @@ impl Link {
             self.map.as_fd(),
             self.counters.as_fd(),
         ];
-        let members = [&self.config, &self.status];
+        let members = [&self.config, &self.status, &self.arrivals];
         fds.extend(
             members
                 .iter()
@@ -141,22 +145,18 @@ impl Link {
         let mut ready = wait_ready(&fds, timeout).into_iter();
         let mut next = || ready.next().unwrap_or(Ready::No);
         // In the order of the descriptors above.
+        let [wake, quorum, map, counters] = [(); 4].map(|()| next());
+        let [config, status, arrivals] =
+            members.map(|member| member.as_ref().map_or(Ready::No, |_| next()));
         Polled {
             began_at,
-            wake: next() != Ready::No,
-            quorum: next(),
-            map: next(),
-            counters: next(),
-            config: if self.config.is_some() {
-                next()
-            } else {
-                Ready::No
-            },
-            status: if self.status.is_some() {
-                next()
-            } else {
-                Ready::No
-            },
+            wake: wake != Ready::No,
+            quorum,
+            map,
+            counters,
+            config,
+            status,
+            arrivals,
         }
     }
 
@@ -209,6 +209,9 @@ impl Link {
         if ready.status != Ready::No {
             self.dispatch_group(GroupName::Status, events)?;
         }
+        if ready.arrivals != Ready::No {
+            self.dispatch_group(GroupName::Arrivals, events)?;
+        }
         let is_ready = ready.config != Ready::No || self.regained.is_some() || has_tally;
         self.has_backlog = is_ready && self.dispatch_group(GroupName::Config, events)?;
         let all = [
@@ -217,6 +220,7 @@ impl Link {
             ready.counters,
             ready.config,
             ready.status,
+            ready.arrivals,
         ];
         if all.contains(&Ready::HungUp) {
             // Reading events normally reports this. If it has not, polling again would spin.

@@ -23,10 +23,11 @@ pub(super) enum Slot {
     Joined(cpg::Sender),
 }
 
-/// The slots of both groups.
+/// The slots of all groups.
 pub(super) struct Slots {
     config: Mutex<Slot>,
     status: Mutex<Slot>,
+    arrivals: Mutex<Slot>,
 }
 
 impl Slots {
@@ -34,6 +35,7 @@ impl Slots {
         Self {
             config: Mutex::new(Slot::Disconnected),
             status: Mutex::new(Slot::Disconnected),
+            arrivals: Mutex::new(Slot::Disconnected),
         }
     }
 
@@ -41,6 +43,7 @@ impl Slots {
         let slot = match group {
             GroupName::Config => &self.config,
             GroupName::Status => &self.status,
+            GroupName::Arrivals => &self.arrivals,
         };
         // A panic elsewhere cannot leave a slot inconsistent.
         slot.lock().unpoisoned()

@@ -13,7 +13,11 @@ use std::{
 use bytes::Bytes;
 use clap::ValueEnum;
 use pmxcfs::{
-    dcdb::commit::{Now, QuorumState, Request},
+    dcdb::{
+        arrival::Arrival,
+        commit::{Now, QuorumState, Request},
+    },
+    group::{GroupEvent, GroupName},
     memdb::{Op, Stamp, Tree},
     timing::PAUSED,
     wire::MemberId,
@@ -55,6 +59,9 @@ pub enum Burst {
 struct Node {
     daemon: Daemon,
     disk: Disk,
+    arrival: Arrival,
+    /// Whether it is a member of the group of arrivals.
+    is_queued: bool,
     ran_at: Duration,
     wakes_at: Duration,
     /// When its round has begun, or the next one begins.
@@ -135,10 +142,18 @@ impl Load {
             pid: self.processes,
         };
         let nodes = node_list(self.count, |_| 1);
+        let mut arrival = Arrival::default();
+        let (quorate, members) = (true, Vec::new());
+        let quorum = GroupEvent::Quorum { quorate, members };
+        for event in [GroupEvent::NodeList(nodes.clone()), quorum] {
+            arrival.handle_event(self.now().at, &event);
+        }
         let daemon = Daemon::start(self.now(), nodes, member, &disk, &mut Runtime::default());
         Node {
             daemon,
             disk,
+            arrival,
+            is_queued: false,
             ran_at: self.elapsed,
             wakes_at: self.elapsed,
             round_at: self.next_slot(at),
@@ -198,7 +213,9 @@ impl Load {
         }
         let running = usize::from(burst == Some(Burst::Hang))..self.count;
         while self.elapsed < end {
-            let is_due = |it: &Node| it.daemon.is_runnable() || it.wakes_at <= self.elapsed;
+            let is_due = |it: &Node| {
+                it.daemon.is_runnable() && it.arrival.may_join() || it.wakes_at <= self.elapsed
+            };
             let mut due = Vec::from_iter(running.clone().filter(|at| is_due(&self.nodes[*at])));
             if due.is_empty() {
                 let timers = running.clone().map(|at| self.nodes[at].wakes_at);
@@ -223,13 +240,19 @@ impl Load {
             self.nodes[at] = self.start(at, self.nodes[at].disk.clone());
             self.report_ring();
         }
+        self.queue(at);
         let (now, node) = (self.now(), &mut self.nodes[at]);
+        let queued_until = (node.arrival.deadline()).map_or(Duration::MAX, |it| it - self.origin);
+        if !node.arrival.may_join() {
+            node.wakes_at = queued_until;
+            return;
+        }
         if self.elapsed - std::mem::replace(&mut node.ran_at, self.elapsed) > PAUSED {
             node.daemon.core.handle_pause();
         }
         let was_joined = node.daemon.is_joined;
         let turn = node.daemon.turn(now, &mut node.disk);
-        node.wakes_at = node.daemon.core.deadline(now) - self.origin;
+        node.wakes_at = queued_until.min(node.daemon.core.deadline(now) - self.origin);
         let has_regrouped = node.daemon.is_joined != was_joined;
         let (from, members) = (node.daemon.member, node.daemon.listed.clone());
         turn.transmit(
@@ -242,6 +265,41 @@ impl Load {
         }
         self.call(at, &turn);
         self.pay(&turn);
+    }
+
+    /// Lets a daemon join or leave the group of arrivals.
+    fn queue(&mut self, at: usize) {
+        let (now, node) = (self.now().at, &mut self.nodes[at]);
+        node.arrival.advance(now, node.daemon.has_write_bits());
+        let is_queued = node.arrival.is_in_queue();
+        if std::mem::replace(&mut node.is_queued, is_queued) != is_queued {
+            let left = Vec::from_iter((!is_queued).then_some(node.daemon.member));
+            self.report_members(GroupName::Arrivals, |it| it.is_queued, left);
+        }
+    }
+
+    /// Tells the members of a group who they are, and returns them.
+    fn report_members(
+        &mut self,
+        group: GroupName,
+        is_member: fn(&Node) -> bool,
+        left: Vec<MemberId>,
+    ) -> Vec<MemberId> {
+        let members = self.nodes.iter().filter(|it| is_member(it));
+        let (now, members) = (
+            self.now().at,
+            Vec::from_iter(members.map(|it| it.daemon.member)),
+        );
+        let event = GroupEvent::Confchg {
+            group,
+            members: members.clone(),
+            left,
+            joined: Vec::new(),
+        };
+        for node in self.nodes.iter_mut().filter(|it| is_member(it)) {
+            node.arrival.handle_event(now, &event);
+        }
+        members
     }
 
     /// Makes the next change of a node's round, if that is due.
@@ -286,8 +344,7 @@ impl Load {
     }
 
     fn regroup(&mut self) {
-        let joined = self.nodes.iter().filter(|it| it.daemon.is_joined);
-        let all = Vec::from_iter(joined.map(|it| it.daemon.member));
+        let all = self.report_members(GroupName::Config, |it| it.daemon.is_joined, Vec::new());
         self.nodes.iter_mut().for_each(|it| it.daemon.list(&all));
     }
 }
