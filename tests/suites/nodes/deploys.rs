@@ -153,9 +153,14 @@ fn deploy_reaches_all_copies_and_the_history_undoes_it() {
         &format!("pmxcfs history restore app {version}; pmxcfs shares wait app"),
     );
     nodes.assert_copies(&first);
+    let said = nodes.sh(1, "! pmxcfs deploy app /root/app");
+    assert_contains(&said, "this would undo the change of 'available/site'");
 
     // No restore opens a file that a later deploy has closed.
-    nodes.sh(1, "cd /root/app; chmod 600 passwords; pmxcfs deploy app .");
+    nodes.sh(
+        1,
+        "cd /root/app; chmod 600 passwords; pmxcfs deploy --allow outdated app .",
+    );
     let (closed, pointer) = (nodes.source(), nodes.sh(1, "cat /etc/pve/app"));
     let refusal = "with that deploy, more users could read './passwords'";
     let said = nodes.sh(2, &format!("! pmxcfs history restore app {version}"));
