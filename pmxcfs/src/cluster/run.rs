@@ -166,7 +166,7 @@ impl<G: Group> Runner<G> {
                 .group
                 .is_drained()
                 .then(|| clock::monotonic().min(until));
-            events.retain(|event| self.handle_status(event));
+            events.retain(|event| self.handle_arrival(event) && self.handle_status(event));
             // The next claim lists the guests. The host is asked before the core is locked.
             let is_confchg = |event: &GroupEvent| matches!(event, GroupEvent::Confchg { .. });
             let running = events.iter().any(is_confchg).then(|| self.guests.running());
@@ -349,11 +349,26 @@ impl<G: Group> Runner<G> {
         }
     }
 
-    /// Handles an event as far as the arrival, the status group and the log are concerned. Returns whether it
+    /// Handles an event as far as the arrival is concerned. Returns whether it concerns anything else.
+    fn handle_arrival(&mut self, event: &GroupEvent) -> bool {
+        let now = clock::monotonic();
+        self.arrival.handle_event(now, event);
+        match event {
+            GroupEvent::Deliver { group, .. } | GroupEvent::Confchg { group, .. } => {
+                *group != GroupName::Arrivals
+            }
+            GroupEvent::Disconnected { .. } => {
+                self.queue_at = Some(now);
+                true
+            }
+            _ => true,
+        }
+    }
+
+    /// Handles an event as far as the status group and the log are concerned. Returns whether it
     /// concerns the configuration group.
     fn handle_status(&mut self, event: &GroupEvent) -> bool {
         let (now, status) = (clock::steady_seconds, &self.shared.status);
-        self.arrival.handle_event(clock::monotonic(), event);
         self.has_news |= !matches!(
             event,
             GroupEvent::Deliver {
@@ -362,14 +377,6 @@ impl<G: Group> Runner<G> {
             }
         );
         match event {
-            GroupEvent::Deliver {
-                group: GroupName::Arrivals,
-                ..
-            }
-            | GroupEvent::Confchg {
-                group: GroupName::Arrivals,
-                ..
-            } => return false,
             GroupEvent::Deliver {
                 group: GroupName::Status,
                 from,
@@ -419,7 +426,6 @@ impl<G: Group> Runner<G> {
                 self.events.handle_disconnected();
                 self.connect_at = clock::monotonic();
                 self.status = Membership::new(self.connect_at);
-                self.queue_at = Some(self.connect_at);
             }
         }
         true
