@@ -1,6 +1,6 @@
 //! What the tree stores for large deploys, and which of their revisions it keeps.
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use pmxcfs_client::revisions::{PIECE, Paths};
 use pmxcfs_core::layout::REVISIONS;
@@ -159,4 +159,19 @@ fn all_shares_have_one_limit_and_a_small_one_keeps_its_undo() {
     // Each has the files of the mount too.
     let counts = ["one", "two", "web"].map(|name| store(name).hashes().unwrap().len());
     assert_eq!(counts, [2, 3, 3]);
+}
+
+#[test]
+fn link_is_stored_as_release_0_1_7_stores_it() {
+    let mut nodes = Nodes::deployed();
+    let options = nodes.files("linked");
+    sh(&options.directory, "ln -s conf link");
+    nodes.roll_out(&options);
+    let stored = Store::new(&*nodes.hosts[0].cluster, "web").load_if_whole(&nodes.pointer());
+    let (revision, _) = stored.unwrap().unwrap();
+    let link = &revision.0[Path::new("link")];
+    assert_eq!(
+        (link.mode, &*link.user, &*link.group),
+        (0o755, "root", "root")
+    );
 }

@@ -118,9 +118,10 @@ impl Reader<'_> {
             FileType::RegularFile => Kind::File,
             FileType::Symlink => {
                 let data = self.top.read_link(path)?.into_os_string().into_vec();
+                // The mode means nothing, but with another one, the link would differ from that in a stored revision.
                 return Ok(RevisionEntry {
                     data,
-                    ..of_root(Kind::Link, access.mode)
+                    ..of_root(Kind::Link, access.mode & !SHARED_WRITE)
                 });
             }
             _ => bail!(
