@@ -11,8 +11,9 @@
 #                   corosync-lite on one host), 'page' (docs/first-cluster.md on plain hosts, to the purge),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
 #                   VE), 'major' (minor and major upgrades of those),
-#                   'access' (SSH logins from the released version to the purge), 'guest' (what
-#                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation),
+#                   'access' (SSH logins from the released version to the purge), 'upgrade' (from that
+#                   version and back, under writes and deploys), 'guest' (what changes on a host, and
+#                   what a purge leaves), 'demo' (the demo, then the installation),
 #                   'watchdog' (paused and deadlocked daemons), 'services' (pmxcfs-watch@ without a
 #                   copy, and when idle), 'shares' (pmxcfs share, with faults), 'programs' (its checks and probes,
 #                   and the certificate recipe), 'campaign' (random saves and faults), 'deploy' (the recipes,
@@ -46,7 +47,7 @@ usage() {
     exit 64
 }
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox major access guest demo watchdog services shares programs campaign deploy deploy-accidents unpackaged"
+build=1 debug="" shell="" release=bookworm parts="cluster beside jobs page proxmox major access upgrade guest demo watchdog services shares programs campaign deploy deploy-accidents unpackaged"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
@@ -98,7 +99,7 @@ prepare() {
         released_watch=$(build_release "$last_commit")
         cp "$released_watch" "$dir/released-watch" ;;
     esac
-    case $parts in *access* | *proxmox*) upgrades=1 ;; *) upgrades="" ;; esac
+    case $parts in *access* | *proxmox* | *upgrade*) upgrades=1 ;; *) upgrades="" ;; esac
     if [ -n "$upgrades" ] && [ ! -e "$dir/$released" ]; then
         rm -rf "$dir/source"
         git clone --quiet --no-checkout . "$dir/source"
@@ -142,7 +143,7 @@ prepare() {
     # As the manual installs them, with the packages that they recommend. Debian 13 has no e2fsprogs in its base.
     chroot "$base" apt-get -q -y --download-only install nginx curl e2fsprogs \
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
-    case $parts in *services* | *shares* | *programs* | *campaign* | *deploy* | *rollout-times*)
+    case $parts in *services* | *shares* | *programs* | *campaign* | *deploy* | *rollout-times* | *upgrade*)
         # shellcheck disable=SC2086 # one word per package
         chroot "$base" apt-get -q -y --no-install-recommends --download-only install $service_programs \
             >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; } ;;
