@@ -1,7 +1,7 @@
 //! When a daemon that has just connected joins the groups of a large cluster.
 //!
 //! Each join starts a synchronization, and changes wait for it. If hosts boot faster than the cluster synchronizes, no
-//! change would get through until the last one is up. So new daemons queue in a group of their own, which costs the others
+//! change would get through until the last one is up. So new daemons queue in a separate group, which costs the others
 //! nothing:
 //!
 //! 1. A daemon waits for quorum, which shows that its host has joined the ring. A merge of rings would bypass the queue.
@@ -10,7 +10,7 @@
 //! 4. Once it is writable, it stays in the queue for twice as long as that has taken. The changes that have piled up
 //!    meanwhile need about as long as the synchronization.
 //!
-//! A daemon that arrives alone does not wait, and none waits for longer than [`QUEUE_WAIT`]. Nobody stays in the queue of
+//! A daemon that arrives alone does not wait, and none waits for longer than [`QUEUE_WAIT`]. No daemon stays in the queue of
 //! a cluster whose members are no majority, since those need the others.
 //!
 //! No guarantee depends on this: to the other members, a daemon that waits is one that has not started yet.
@@ -54,7 +54,7 @@ impl Arrival {
     /// Handles an event of the messaging daemon.
     pub fn handle_event(&mut self, now: Instant, event: &GroupEvent) {
         if let GroupEvent::NodeList(list) = event {
-            self.votes = Votes(list.nodes.iter().map(|it| (it.id, it.votes)).collect());
+            self.votes = list.into();
         }
         self.stage = match (self.stage, event) {
             (_, GroupEvent::Disconnected { .. }) => Stage::Unconnected,
@@ -114,7 +114,7 @@ impl Arrival {
         }
     }
 
-    /// Whether this daemon has to be a member of [`GroupName::Arrivals`].
+    /// Whether this daemon must be a member of [`GroupName::Arrivals`].
     #[must_use]
     pub fn is_in_queue(&self) -> bool {
         matches!(

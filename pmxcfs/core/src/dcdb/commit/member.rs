@@ -230,7 +230,7 @@ impl LocalMember {
 
     /// The configured nodes have changed.
     pub(super) fn set_nodes(&mut self, nodes: NodeList) {
-        let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
+        let votes = Votes::from(&nodes);
         self.participant.set_votes(nodes.config_version, votes);
         let name = |node: &NodeInfo| node.name.split('.').next().unwrap_or_default().to_owned();
         let names = nodes.nodes.iter().map(|node| (node.id, name(node)));

@@ -2,9 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use crate::group::NodeList;
+
 /// The votes of all nodes, by node ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::dcdb) struct Votes(pub(in crate::dcdb) BTreeMap<u32, u32>);
+
+impl From<&NodeList> for Votes {
+    fn from(list: &NodeList) -> Self {
+        Self(list.nodes.iter().map(|it| (it.id, it.votes)).collect())
+    }
+}
 
 impl Votes {
     pub(in crate::dcdb) fn of(&self, nodes: impl IntoIterator<Item = u32>) -> u64 {
