@@ -195,10 +195,14 @@ fn larger_clusters_wait_only_if_they_may_have_missed_changes() {
 
 /// Whether n1 can work after these events.
 fn first_works(shape: Shape, past: &str) -> bool {
+    works(shape, past, 1)
+}
+
+fn works(shape: Shape, past: &str, node: usize) -> bool {
     let mut cluster = Cluster::new(shape).expect("it starts").patient();
     let verdict = cluster.play_all(&past.parse().expect("valid events"));
     assert_eq!(verdict, Ok(()), "{shape}: {past}");
-    let work = "work 1".parse().expect("a valid event");
+    let work = format!("work {node}").parse().expect("a valid event");
     cluster.events().any(|event| event == work)
 }
 
@@ -586,6 +590,15 @@ fn majority_of_old_images_gets_the_work_that_it_has_forgotten() {
         "work 1, image 1, work 1, outage, restore 1, boot 2",
     ];
     keeps_the_guarantees(Shape::Unequal, &sequences);
+}
+
+/// The node that is killed has stored the status before its commit, and nothing has followed.
+#[test]
+fn majority_of_old_images_gets_a_single_change_that_it_has_forgotten() {
+    let events = "status 1, kill 1, outage, restore 2, restore 3, boot 1";
+    keeps_the_guarantees(Shape::Three, &[events]);
+    let events = "status 1, kill 2, kill 1, restore 1, start 2";
+    keeps_the_guarantees(Shape::Unequal, &[events]);
 }
 
 /// n1 merges what it has made together with n2, except the lock of n2.

@@ -12,7 +12,7 @@ use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::ledger::Ledger, session::Session},
     memdb::Tree,
     numbers::TreeVersion,
-    timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SLOW_DISK, TICK, WHOLE_TIMEOUT},
+    timing::{DEAD_DISK, DISK_RETRY, LAG_TIMEOUT, SEAL_AFTER, SLOW_DISK, TICK, WHOLE_TIMEOUT},
     wire::lineage::Lineage,
 };
 
@@ -61,7 +61,8 @@ pub(super) struct Disk {
     keeps_copy: bool,
     running: Option<Running>,
     stored: DiskPosition,
-    committed: TreeVersion,
+    /// The committed version in the seal, and when the last job began.
+    sealed: Option<(TreeVersion, Instant)>,
     /// The state that has to be on the disk.
     wanted_synced: Sequence,
     syncing: Option<(DiskPosition, Instant)>,
@@ -91,7 +92,7 @@ impl Disk {
             keeps_copy: false,
             running: None,
             stored,
-            committed: TreeVersion::ZERO,
+            sealed: None,
             wanted_synced: Sequence::default(),
             syncing: None,
             synced: DiskPosition::default(),
@@ -250,7 +251,7 @@ impl Disk {
 
     /// The daemon is stopping. Requests a last transaction if the committed version in the seal is outdated.
     pub(super) fn finish(&mut self, committed: TreeVersion) {
-        if committed > self.committed && self.stored.sequence > Sequence::LOADED {
+        if self.sealed.is_some_and(|(sealed, _)| sealed < committed) {
             self.wanted.advance();
         }
         self.retry_at = None;
@@ -277,11 +278,13 @@ impl Disk {
             // not block later jobs.
             let replaces = running.position.generation != self.stored.generation;
             self.keeps_copy |= running.keeps_copy && replaces;
-            return Some(error);
+            self.sealed = self.sealed.map(|(sealed, _)| (sealed, running.since));
+            // A job that only renews the seal must not make a node with a full disk read-only.
+            return (running.position.sequence != self.stored.sequence).then_some(error);
         }
         self.edits.drain(..running.edits);
         (self.ledger, self.stored) = (running.ledger, running.position);
-        self.committed = running.committed;
+        self.sealed = Some((running.committed, running.since));
         self.has_failed &= self.retry_at.is_some();
         None
     }
@@ -370,6 +373,12 @@ impl Disk {
         !has_other_work && member.proven().is_some_and(is_last)
     }
 
+    /// Whether to record the last commit, since no change has followed that would. After a crash, that change would pass
+    /// for unanswered, and be dropped if the other nodes have gone back to old images.
+    fn is_seal_due(&self, now: Instant, committed: TreeVersion) -> bool {
+        (self.sealed).is_some_and(|(sealed, since)| sealed < committed && now >= since + SEAL_AFTER)
+    }
+
     /// Starts the next job and the next sync.
     pub(super) fn store(
         &mut self,
@@ -406,7 +415,12 @@ impl Disk {
             self.syncing = Some((self.stored, now));
             out.push(Output::Sync);
         }
-        if self.running.is_some() || self.stored.sequence == self.wanted || awaits_proof {
+        let committed = member.standing().committed();
+        let is_wanted = self.stored.sequence != self.wanted;
+        if self.running.is_some()
+            || awaits_proof
+            || !(is_wanted || self.is_seal_due(now, committed))
+        {
             return;
         }
         let (ledger, mut edits) = self.ledger.next(member.tree(), member.standing());
@@ -419,17 +433,19 @@ impl Disk {
             probes: self.retry_at.take().is_some(),
         };
         let is_whole = job.keeps_copy || job.old.generation() != job.new.generation();
+        let position = DiskPosition {
+            sequence: self.wanted,
+            generation: job.new.generation(),
+            version: member.version(),
+            proven: member.standing().proven(),
+        };
         self.running = Some(Running {
-            position: DiskPosition {
-                sequence: self.wanted,
-                generation: job.new.generation(),
-                version: member.version(),
-                proven: member.standing().proven(),
-            },
+            // Nothing may rely on a job whose failure is ignored.
+            position: if is_wanted { position } else { self.stored },
             ledger,
             edits: self.edits.len(),
             keeps_copy: job.keeps_copy,
-            committed: member.standing().committed(),
+            committed,
             since: now,
             limit: if is_whole { WHOLE_TIMEOUT } else { LAG_TIMEOUT },
         });

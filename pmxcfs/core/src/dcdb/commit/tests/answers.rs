@@ -76,7 +76,7 @@ fn fsync_without_quorum_fails_if_others_may_not_have_synced() {
 #[test]
 fn stop_answers_all_callers_and_stores_last_confirmation() {
     let mut c = Cluster::new(3);
-    c.mkdir(1, "a").wait(1);
+    c.mkdir(1, "a").wait(0);
     c.is_dropping = true;
     c.mkdir(1, "b").wait(1);
     c.node(1).core.stop();

@@ -62,7 +62,8 @@ fn majority_goes_on_without_hanging_disk() {
         .expect(120, "20: n1 done; 113000: n1 ro, n1 Error");
     c.node(1).disk = Some(Ok(()));
     c.expect(1, "0: n1 rw, n1 Notice");
-    c.mkdir(1, "b").wait(1);
+    // By then, the seal records the commit, so only the sync hangs.
+    c.mkdir(1, "b").wait(3);
     c.node(1).disk = None;
     c.ask(1, Request::Sync)
         .expect(11, "3000: n1 done; 10000: n1 Warning");
