@@ -253,6 +253,14 @@ fn host_that_has_stood_still_keeps_its_record_afterwards() {
     }
 }
 
+/// n1 reads that quorum is lost before it reads the status, which n4 has answered meanwhile.
+#[test]
+fn minority_applies_an_answered_change_that_it_reads_without_quorum() {
+    let events = "shutdown 2, cut 3, stall 1, status 4, freeze 4, force 1, heal, resume 1";
+    let cluster = Cluster::new(Shape::FourQDevice).unwrap();
+    plays(&cluster.patient(), &[events]);
+}
+
 /// n1 is a majority by itself. It may begin without the change, but has it back once n2 returns.
 #[test]
 fn change_that_a_majority_has_lost_with_its_power_returns_with_its_writer() {

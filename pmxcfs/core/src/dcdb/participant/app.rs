@@ -224,7 +224,7 @@ impl App for Call<'_> {
         let admission = self.context.admission;
         let (before, rules) = (
             participant.tree().clone(),
-            participant.rules_for(&message, admission),
+            participant.rules_for(&message, admission, is_accepted),
         );
         let delivery = participant
             .replica
@@ -264,14 +264,15 @@ impl Participant {
         (self.candidacy).claim(self.replica.tree(), &self.standing, &context.condition)
     }
 
-    fn rules_for(&self, message: &NormalMessage, admission: Admission) -> Rules {
-        // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
-        // reported before a change that the others commit. The members' notes decide whether it is committed.
-        let is_safe = |it: &Session| matches!(it.kind, Kind::Majority(_)) || it.is_degraded();
+    /// `is_accepted`: whether the writer of the message is known to accept offline changes.
+    fn rules_for(&self, message: &NormalMessage, admission: Admission, is_accepted: bool) -> Rules {
+        // The loss of quorum may be reported before a change that the others commit, or that its writer has answered. So
+        // such a change is applied without quorum, and the members' notes decide whether it is committed.
+        let is_majority = |it: &Session| matches!(it.kind, Kind::Majority(_));
         let has_no_legacy = self.has_no_legacy();
         Rules {
             is_quorate: admission == Admission::Applied
-                || has_no_legacy && self.session().is_some_and(is_safe),
+                || has_no_legacy && (is_accepted || self.session().is_some_and(is_majority)),
             mark: if has_no_legacy {
                 Mark::of(&message.raw)
             } else {
