@@ -253,6 +253,16 @@ fn host_that_has_stood_still_keeps_its_record_afterwards() {
     }
 }
 
+/// n2 brings a status that n3 lacks, so its tree leads. It leaves again at each step of the synchronization.
+#[test]
+fn survivor_continues_after_a_visit_of_a_node_with_a_later_tree() {
+    let apart = "cut 1, cut 3, status 2, power-loss 2, heal, shutdown 1";
+    for steps in 0..20 {
+        let past = format!("{apart}, boot 2 after {steps}, shutdown 2");
+        assert!(works(Shape::Lms, &past, 3), "{past}");
+    }
+}
+
 /// n1 reads that quorum is lost before it reads the status, which n4 has answered meanwhile.
 #[test]
 fn minority_applies_an_answered_change_that_it_reads_without_quorum() {

@@ -60,6 +60,9 @@ impl Committer {
         while let Some(event) = self.member.participant.poll_event() {
             self.handle_event(now, event);
         }
+        if self.mode() == Mode::Update && self.member.dfsm.queued() > 0 {
+            self.up_to_date.fall_behind();
+        }
         self.take_actions(now);
     }
 

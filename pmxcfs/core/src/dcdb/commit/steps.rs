@@ -200,6 +200,7 @@ impl Committer {
             return;
         };
         self.too_old.forget_members(&self.member);
+        self.up_to_date.catch_up();
         if !self.member.is_alone() {
             self.member.readiness.join_others();
         }

@@ -52,6 +52,9 @@ pub(super) struct UpToDate {
     /// That of the messaging daemon, unless it has reported something since.
     tally: Option<Tally>,
     is_up_to_date: bool,
+    /// Whether the others have changes that this member gets only with the leader's tree. If that never arrives, it is
+    /// no longer up to date.
+    is_behind: bool,
     /// What the last election has shown, and what this session has added.
     evidence: Evidence,
     /// The nonce of this member's last claim when it last lost quorum.
@@ -90,7 +93,7 @@ impl UpToDate {
     pub(super) fn knowledge(&self, own: &LocalMember, disk: &Disk) -> Knowledge {
         let recorded = own.standing().record().and_then(|it| it.tally);
         Knowledge {
-            is_up_to_date: self.is_up_to_date,
+            is_up_to_date: self.is_up_to_date && !self.is_behind,
             has_earlier_record: disk.synced().sequence < self.record_ends,
             has_kept_ring: self.reported.is_quorate && recorded.is_some() && recorded == self.tally,
             ..Knowledge::default()
@@ -136,9 +139,19 @@ impl UpToDate {
         if self.lost_after == Some(own.participant.nonce()) {
             evidence.handle_break();
         }
-        // The others may continue before the leader's tree has arrived here.
-        self.is_up_to_date &= evidence.has_leading_tree;
+        self.is_up_to_date &= !self.is_behind;
+        self.is_behind = evidence.is_behind;
         (self.evidence, self.is_settled) = (evidence, false);
+    }
+
+    /// The others have continued before the leader's tree has arrived here.
+    pub(super) fn fall_behind(&mut self) {
+        self.is_behind = true;
+    }
+
+    /// This member has the leader's tree, and the changes that have followed it.
+    pub(super) fn catch_up(&mut self) {
+        self.is_behind = false;
     }
 
     /// This process is out of the group, and misses what happens there.

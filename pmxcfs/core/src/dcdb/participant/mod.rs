@@ -373,7 +373,7 @@ impl Participant {
         self.events.push_back(Event::Elected {
             mergers,
             has_writable_majority: !self.is_alone && election.has_writable_majority(),
-            evidence: election.evidence(own, synced.get(own) == Some(&true)),
+            evidence: election.evidence(own, leader, synced.get(own) == Some(&true)),
         });
     }
 

@@ -38,8 +38,9 @@ pub(in crate::dcdb) struct Evidence {
     pub(in crate::dcdb) whole_records: Vec<WholeRecord>,
     /// The other members whose disks may have a record that leaves this one out.
     pub(in crate::dcdb) holders: Vec<MemberId>,
-    /// Whether this member has the leader's tree already.
-    pub(in crate::dcdb) has_leading_tree: bool,
+    /// Whether this member lacks the tree of a leader that may be up to date. Any other leader only adds changes that
+    /// this member has been doing without.
+    pub(in crate::dcdb) is_behind: bool,
 }
 
 impl Evidence {
@@ -80,8 +81,8 @@ impl Election {
         whole
     }
 
-    /// The evidence for the member `own`.
-    pub(in crate::dcdb) fn evidence(&self, own: usize, has_leading_tree: bool) -> Evidence {
+    /// The evidence for the member `own`. `is_synced`: whether it has the tree of the `leader`.
+    pub(in crate::dcdb) fn evidence(&self, own: usize, leader: usize, is_synced: bool) -> Evidence {
         let records = Vec::from_iter((0..self.members.len()).map(|at| self.record(at)));
         let is_whole = |record: &&Vec<u32>| {
             let holders = (0..records.len()).filter(|at| records[*at].as_ref() == Some(*record));
@@ -106,7 +107,8 @@ impl Election {
                 .map(|it| self.whole_record(it))
                 .collect(),
             holders: holders.map(|(at, _)| self.members[at].0).collect(),
-            has_leading_tree,
+            is_behind: !is_synced
+                && (self.claim(leader)).is_none_or(|it| it.knowledge.is_up_to_date),
         }
     }
 }

@@ -162,7 +162,7 @@ fn outcome(seed: u64) -> String {
     text.extend(foreign.map(|at| format!("f{at}")));
     text.extend(election.mergers().iter().map(|it| format!("m{}", it.node)));
     text.extend(election.lacks_witness().then_some('w'));
-    let evidence = election.evidence(0, true);
+    let evidence = election.evidence(0, 0, true);
     text.extend(evidence.is_continued.then_some('c'));
     for record in &evidence.whole_records {
         text.push('r');
