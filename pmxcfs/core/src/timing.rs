@@ -175,9 +175,9 @@ pub(crate) const SLOW_DISK: Duration = Duration::from_secs(12);
 /// `fsync`, but shorter than [`PROPOSE_LIMIT`].
 pub(crate) const HUNG_DISK: Duration = Duration::from_secs(45);
 
-/// A change is stored before it is committed, and the next transaction records the commit. If there is none for this
-/// long, one is made for that. Together with a tick, this is less than the 4 s after which the database is synced, so
-/// one sync covers both.
+/// A change is stored before it is committed, and the next transaction records the commit. If no change follows within
+/// this time, the seal is renewed anyway. Together with a tick, that is less than the 4 s after which the database is
+/// synced, so one sync covers both.
 pub(crate) const SEAL_AFTER: Duration = Duration::from_secs(2);
 
 /// Time between two attempts to write to a disk that failed.
