@@ -290,6 +290,17 @@ fn status_from_before_the_fork_gives_way_to_a_later_one() {
     plays(&cluster.patient(), &[&events]);
 }
 
+/// n1 and n3 bring the same new status, but have given up their tree in different elections. So neither waits for the other.
+#[test]
+fn two_merges_of_one_file_do_not_leave_it_empty() {
+    let half =
+        "shutdown 2, shutdown 4, status 1, status 3, power-loss 1, shutdown 3, boot 1, cut 1";
+    let forced = "boot 4, force 4, boot 2, status 4, status 2, status 4, shutdown 4";
+    let events = format!("status 3, {half}, {forced}, heal, boot 3");
+    let cluster = Cluster::new(Shape::LastManStanding).unwrap();
+    plays(&cluster.patient(), &[&events]);
+}
+
 #[test]
 fn forced_quorum_is_told_from_that_of_the_last_man_standing() {
     let (shape, half) = (Shape::LastManStanding, "shutdown 4, shutdown 3");

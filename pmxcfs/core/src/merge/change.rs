@@ -184,6 +184,20 @@ impl OfflineChange {
             )
     }
 
+    /// Whether an entry of this version (or `ABSENT`), which the change expects, is the empty file that was created for it.
+    pub(super) fn has_created(&self, version: TreeVersion) -> bool {
+        match self.phase {
+            Phase::Creating { .. } => version != TreeVersion::ABSENT,
+            // The content was about to be submitted when a rival's receipt or a restart came first.
+            Phase::Attempted { seen, .. } => {
+                let is_empty = self.expected == State::File(Sha256::digest([]).into());
+                let has_content = !self.wanted.data().is_empty();
+                seen == version && is_empty && has_content && !self.is_untouched(version)
+            }
+            Phase::Pending | Phase::Conflict(_) | Phase::Reverted => false,
+        }
+    }
+
     /// Whether an entry of this version (or `ABSENT`) is from before the fork, and so cannot have had the change.
     pub(super) fn is_untouched(&self, version: TreeVersion) -> bool {
         version != TreeVersion::ABSENT && self.origin.is_some_and(|origin| version <= origin.fork)

@@ -38,12 +38,9 @@ pub(super) enum Verdict {
 impl Verdict {
     /// Repeats nothing that another copy of the tree may have brought.
     pub(super) fn once(self, change: &OfflineChange, past: Past) -> Self {
-        let is_creating = matches!(change.phase, Phase::Creating { .. });
         match (past, &self) {
             // An empty file that was created for the change must not stay empty.
-            (_, Self::Submit(_, attempt)) if is_creating && attempt.seen != TreeVersion::ABSENT => {
-                self
-            }
+            (_, Self::Submit(_, attempt)) if change.has_created(attempt.seen) => self,
             (Past::Merged, _) => Self::Done,
             (Past::Unknown, Self::Submit(_, attempt)) if !change.is_untouched(attempt.seen) => {
                 Self::Conflict(REPEATED.into())

@@ -495,6 +495,32 @@ fn submission_that_is_under_way_during_another_whole_merge_undoes_nothing() {
 }
 
 #[test]
+fn created_file_is_filled_although_another_merge_of_it_ends_first() {
+    const STATUS: &str = "nodes/n3/lrm_status";
+    let mut first = away();
+    first.offline().put(STATUS, "own");
+    let second = World {
+        node: 2,
+        ..first.clone()
+    };
+    first.add(Scope::All, true);
+    while !first.rows.is_empty() {
+        for restarts in [false, true] {
+            let mut slow = first.clone();
+            slow.cluster = bring_back(second.clone(), &slow).cluster;
+            if restarts {
+                slow.restart_after(0);
+            }
+            slow.finish();
+            for path in [GUEST, STATUS] {
+                assert_ne!(slow.text(path).as_deref(), Some(""), "{path}");
+            }
+        }
+        first.run_steps(1);
+    }
+}
+
+#[test]
 fn undone_change_is_listed_after_a_restart_and_among_any_number_of_files() {
     for files in [0, 2100] {
         let mut first = away();
