@@ -126,6 +126,8 @@ pub(crate) struct Daemon {
     is_absence_due: bool,
     /// Whether it has acknowledged a change since it started.
     has_joined: bool,
+    /// Whether it has done so in a majority's session. Until then, the others may hold a record that leaves it out.
+    has_been_in_majority: bool,
     tick_ms: u64,
     has_input: bool,
     /// How many traced changes were acknowledged when it last got quorum, until it shows that.
@@ -243,6 +245,7 @@ impl Daemon {
             disk,
             disk_hangs: false,
             has_joined: false,
+            has_been_in_majority: false,
             sync_ms: 0,
             synced_ms: None,
             paused: false,

@@ -188,9 +188,15 @@ impl Daemon {
             Err(_) => Answer::Refused,
         };
         self.answers.push((call.client, answer));
-        self.has_joined |= answer == Answer::Done && call.synced.is_none();
+        let has_changed = answer == Answer::Done && call.synced.is_none();
+        self.has_joined |= has_changed;
+        self.has_been_in_majority |= has_changed && !is_offline;
         if answer == Answer::Unknown {
-            let waited_ms = call.begun_ms.map(|begun| env.now_ms - begun);
+            // If a node with such a record crashes, this one must wait for it, and cannot learn what became of its calls.
+            let must_wait = !self.has_been_in_majority
+                && matches!(&self.config, Engine::Current(it) if !it.summary().waits_for.is_empty());
+            let begun_ms = call.begun_ms.filter(|_| !must_wait);
+            let waited_ms = begun_ms.map(|begun| env.now_ms - begun);
             env.check.unanswered(self.node, waited_ms);
         }
         let counts = &mut env.check.counts;
