@@ -138,7 +138,10 @@ pub(crate) struct Daemon {
     drained_ms: u64,
     tickets: Ticket,
     calls: BTreeMap<Ticket, Call>,
-    jobs: VecDeque<Job>,
+    /// Each with whether its tree has offline changes.
+    jobs: VecDeque<(Job, bool)>,
+    /// Whether the tree has offline changes, in memory or in the database, which may be behind.
+    has_offline_changes: bool,
     is_syncing: bool,
     published: Tree,
     /// The last tree that it has stored; `None` once the host has lost its runtime directory.
@@ -272,6 +275,7 @@ impl Daemon {
             tickets: 0,
             calls: BTreeMap::new(),
             jobs: VecDeque::new(),
+            has_offline_changes: false,
             is_syncing: false,
             published,
             stored: Some(tree),
@@ -318,7 +322,7 @@ impl Daemon {
 
     /// Whether it has offline changes, and is still busy with them or with its session.
     pub(super) fn is_amid_offline_changes(&self) -> bool {
-        matches!(&self.config, Engine::Current(it) if it.has_offline_changes() && !it.is_idle())
+        self.has_offline_changes && matches!(&self.config, Engine::Current(it) if !it.is_idle())
     }
 
     pub(super) fn members(&self) -> Vec<MemberId> {

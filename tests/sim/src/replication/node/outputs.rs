@@ -61,6 +61,7 @@ impl Daemon {
         if self.is_offline && !was_offline {
             env.check.begins_offline(committer.tree());
         }
+        self.has_offline_changes |= committer.has_offline_changes();
         if self.is_offline && committer.has_offline_changes() {
             self.made_offline = Some(committer.tree().root());
         }
@@ -125,7 +126,9 @@ impl Daemon {
                 if self.defect == Some(Defect::AnswerEarly) {
                     self.with_committer(env, |it, now| it.handle_stored(now, Ok(())));
                 }
-                self.jobs.push_back(*job);
+                let is_offline =
+                    matches!(&self.config, Engine::Current(it) if it.has_offline_changes());
+                self.jobs.push_back((*job, is_offline));
             }
             Output::Sync if self.defect == Some(Defect::NoSync) => {
                 self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
@@ -276,7 +279,7 @@ impl Daemon {
             (self.is_syncing, self.synced_ms) = (false, None);
             self.disk.sync();
             self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
-        } else if can_write && let Some(job) = self.jobs.pop_front() {
+        } else if can_write && let Some((job, is_offline)) = self.jobs.pop_front() {
             let result = job.run(&mut self.disk);
             if self.defect == Some(Defect::DropRow) && env.rng.chance(100) {
                 self.disk.drop_row();
@@ -287,6 +290,7 @@ impl Daemon {
             }
             if result.is_ok() {
                 self.stored = Some(job.new);
+                self.has_offline_changes &= is_offline;
             }
             if self.defect != Some(Defect::AnswerEarly) {
                 self.with_committer(env, |it, now| it.handle_stored(now, result));
