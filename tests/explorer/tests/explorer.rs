@@ -1,7 +1,8 @@
-//! Sequences that have failed, a shallow search, and large clusters under load.
+//! Sequences that have failed, and a shallow search.
 
-use clap::ValueEnum as _;
-use explorer::{Burst, Cluster, ConfRule, Load, Search, Sequence, Shape, random_script, walk};
+mod load;
+
+use explorer::{Cluster, ConfRule, Search, Sequence, Shape, random_script, walk};
 
 /// Each of these once rolled a working node back.
 const EVENINGS: [(Shape, &str); 11] = [
@@ -263,7 +264,7 @@ fn survivor_continues_after_a_visit_of_a_node_with_a_later_tree() {
     }
 }
 
-/// n1 reads that quorum is lost before it reads the status, which n4 has answered meanwhile.
+/// n1 reads that quorum is lost before it reads the status, which n4 has already answered.
 #[test]
 fn minority_applies_an_answered_change_that_it_reads_without_quorum() {
     let events = "shutdown 2, cut 3, stall 1, status 4, freeze 4, force 1, heal, resume 1";
@@ -769,46 +770,4 @@ fn scripts_spell_out_the_extended_events() {
          power-loss 2, restore 2, boot 2, stop 3, wipe 3, start 3, halt 1 100, halt 1 101, \
          &shutdown 1, &shutdown 2, &shutdown 3, boot 1, force 1, boot 2, boot 3"
     );
-}
-
-fn returns_to_normal_after_each_burst(nodes: usize) {
-    let mut load = Load::new(nodes, 1);
-    for burst in [None]
-        .into_iter()
-        .chain(Burst::value_variants().iter().copied().map(Some))
-    {
-        for tally in [load.run(burst, 15), load.run(None, 15)] {
-            let blamed = tally.of("revoke") * usize::from(burst != Some(Burst::Hang));
-            assert_eq!(
-                [tally.failed, tally.of("switch"), blamed],
-                [0; 3],
-                "{burst:?}: {tally}"
-            );
-        }
-        let after = load.run(None, 5);
-        assert!(after.longest.as_secs() < 1, "{burst:?}: {after}");
-        assert!(after.messages.keys().eq(&["change"]), "{burst:?}: {after}");
-    }
-}
-
-#[test]
-fn busy_cluster_returns_to_normal() {
-    returns_to_normal_after_each_burst(16);
-}
-
-#[test]
-fn changes_get_through_while_hosts_boot() {
-    let mut load = Load::new(32, 1);
-    load.run(None, 10);
-    // The boots take 10 s.
-    for tally in [load.run(Some(Burst::Boots), 15), load.run(None, 10)] {
-        assert!(tally.failed == 0 && tally.longest.as_secs() < 8, "{tally}");
-    }
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn busy_clusters_of_50_and_100_nodes_return_to_normal() {
-    returns_to_normal_after_each_burst(50);
-    returns_to_normal_after_each_burst(100);
 }

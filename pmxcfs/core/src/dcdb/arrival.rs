@@ -1,7 +1,7 @@
 //! When a daemon that has just connected joins the groups of a large cluster.
 //!
 //! Each join starts a synchronization, and changes wait for it. If hosts boot faster than the cluster synchronizes, no
-//! change would get through until the last one is up. So new daemons queue in a separate group, which costs the others
+//! change would be confirmed until the last one is up. So new daemons queue in a separate group, which costs the others
 //! nothing:
 //!
 //! 1. A daemon waits for quorum, which shows that its host has joined the ring. A merge of rings would bypass the queue.
